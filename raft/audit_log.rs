@@ -227,7 +227,7 @@ impl State {
     }
 }
 
-fn decode(bytes: &[u8]) -> Result<AuditEntry, RaftCodecError> {
+pub(crate) fn decode(bytes: &[u8]) -> Result<AuditEntry, RaftCodecError> {
     codec::get(frame::open(bytes, FrameKind::Audit, VERSION)?)
 }
 

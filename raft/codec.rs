@@ -1,9 +1,8 @@
 //! Binary encoding of everything that a node writes to disk or sends to a peer.
 //!
 //! A frame is `kind u8 | version u16 | length u32 | crc32c u32 | body`, little endian; the checksum covers kind,
-//! version, length and body. Enum variants have explicit tags that are never reused, and payload structs use bincode
-//! with one fixed configuration. Golden files pin the bytes of every kind: a changed layout needs a new version or tag,
-//! and the old layout stays readable.
+//! version, length and body. Commands and records have named fields. Golden files pin the bytes of every kind: a changed
+//! layout needs a new cluster version, and [`crate::migrate`] reads the old one.
 //!
 //! Invariant: for any input, decoding consumes exactly that input or fails. It never panics and never allocates more
 //! than its limit.

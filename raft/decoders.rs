@@ -25,7 +25,7 @@ pub const ALL: &[(&str, Decoder)] = &[
 /// Calls `read` on the raw bytes, then on valid frames that have them as their body.
 fn fuzz<T>(kind: FrameKind, bytes: &[u8], read: fn(&[u8]) -> T) {
     read(bytes);
-    for framed in [1, 2].into_iter().flat_map(|version| frame::wrap(kind, version, bytes)) {
+    for framed in [1, 2, 3].into_iter().flat_map(|version| frame::wrap(kind, version, bytes)) {
         read(&framed);
     }
 }
@@ -38,7 +38,7 @@ fn read_command(bytes: &[u8]) {
 }
 
 fn read_record(bytes: &[u8]) {
-    if let Ok(record) = record::decode(bytes) {
+    if let Ok(record) = crate::migrate::decode_record(bytes) {
         let again = record::encode(&record).and_then(|bytes| record::decode(&bytes));
         assert_eq!(again, Ok(record));
     }
@@ -66,6 +66,7 @@ fn raft_log(bytes: &[u8]) {
 fn raft_messages(bytes: &[u8]) {
     let Some((first, body)) = bytes.split_first() else { return };
     fuzz(FrameKind::Progress, body, rpc::decode_progress);
+    fuzz(FrameKind::Offer, body, crate::migrate::takeover::decode_offer);
     match first % 12 {
         0 => fuzz(FrameKind::AppendResponse, body, rpc::decode_append_reply),
         1 => fuzz(FrameKind::VoteRequest, body, rpc::decode_vote_request),

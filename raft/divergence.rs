@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-const MARKER_FILE: &str = "DIVERGED";
+pub(crate) const MARKER_FILE: &str = "DIVERGED";
 const MARKER_TEXT: &str = "The other nodes contradict this node's committed history, so it does not \
     vote.\nKeep this folder, and follow docs/runbooks/diverged-nodes.md.\n";
 

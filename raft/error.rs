@@ -15,7 +15,7 @@ pub enum RaftStartError {
     /// The log belongs to another node or cluster, is locked, damaged or inaccessible, or the disk is full.
     #[error(transparent)]
     Log(#[from] segments::SegmentOpenError),
-    /// A log record has a valid checksum but does not decode, so a newer program wrote it.
+    /// A log record has a valid checksum but does not decode.
     #[error(
         "{path}: cannot decode segment {segment} at offset {offset}; start the program that wrote it, or \
          a newer one"
@@ -36,9 +36,17 @@ pub enum RaftStartError {
          add the node under a new number"
     )]
     OtherDisk { node: u64, own: DiskId, joined: DiskId },
-    /// The cluster version is newer than this program supports.
-    #[error(transparent)]
-    Outdated(#[from] Outdated),
+    /// The log is from a release before cluster version 7. [`crate::Node::open`] upgrades it.
+    #[error("the log is from an earlier release")]
+    EarlierRelease,
+    #[error(
+        "{path} was written at cluster version {version}, and this program has {CLUSTER_VERSION}; install the newer program"
+    )]
+    LaterRelease { path: PathBuf, version: u32 },
+    #[error("cannot upgrade {path}, which stays usable by its release")]
+    Upgrade { path: PathBuf, source: crate::migrate::UpgradeError },
+    #[error("cannot open the state store {path}")]
+    Store { path: PathBuf, source: crate::state_store::StateStoreError },
     /// A file could not be read or written.
     #[error("cannot {action} {path}")]
     Disk { action: &'static str, path: PathBuf, source: std::io::Error },
@@ -48,55 +56,6 @@ pub enum RaftStartError {
     /// openraft failed to start.
     #[error("cannot start Raft: {0}")]
     Raft(String),
-}
-
-/// The cluster was upgraded to a version that this program does not support, so this program would apply entries
-/// differently from the other nodes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "the cluster is at cluster version {cluster}, and this program supports up to {highest_supported}; install the \
-     newer program"
-)]
-pub struct Outdated {
-    /// The cluster's version.
-    pub cluster: u32,
-    /// The highest cluster version that this program supports.
-    pub highest_supported: u32,
-}
-
-impl Outdated {
-    /// Checks that this program supports the state machine's cluster version.
-    pub fn check(machine: &Machine) -> Result<(), Self> {
-        machine.cluster().map_or(Ok(()), |cluster| Self::check_version(cluster.version))
-    }
-
-    /// Checks that this program supports the cluster version that `command` would set.
-    ///
-    /// Without this check, this program would reject an entry that the other nodes accept. An upgrade enters the log
-    /// only if every running program supports the new version, so the check fails only if an older program was
-    /// installed afterwards.
-    pub fn check_entry(machine: &Machine, command: &Command) -> Result<(), Self> {
-        let change = match command {
-            Command::SetClusterVersion(set) => return Self::check_version(set.version),
-            Command::ProposeRules(ProposeRules { change, .. }) => Some(change),
-            // The upgrade may have been proposed before this program was installed, and approved afterwards.
-            Command::ApproveRules(ApproveRules { rule, .. }) => {
-                machine.rules().get(rule).filter(|rule| rule.is_open()).map(|rule| &rule.change)
-            }
-            _ => None,
-        };
-        match change {
-            Some(RuleDiff::ClusterVersion { to, .. }) => Self::check_version(*to),
-            _ => Ok(()),
-        }
-    }
-
-    fn check_version(cluster: u32) -> Result<(), Self> {
-        match cluster > CLUSTER_VERSION {
-            true => Err(Self { cluster, highest_supported: CLUSTER_VERSION }),
-            false => Ok(()),
-        }
-    }
 }
 
 impl RaftStartError {

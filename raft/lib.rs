@@ -20,6 +20,7 @@ mod lineage;
 pub mod local_snapshot;
 pub mod log_store;
 pub mod members;
+pub mod migrate;
 pub mod network;
 pub mod node;
 pub mod probe;

@@ -4,7 +4,7 @@
 //! Invariants:
 //!  1. A vote is durable before `save_vote` returns, and after everything that was queued before it.
 //!  2. An entry is readable as soon as `append` returns, and is acknowledged only after it is synced.
-//!  3. Each new segment starts with the disk id, vote, commit mark, purge mark and the peers' progress. So older
+//!  3. Each new segment starts with the version, disk id, vote, commit mark, purge mark and the peers' progress. So older
 //!     segments are needed only for their entries, and may be removed once those are purged.
 //!  4. An entry is purged only if a durable snapshot covers it and its audit entries are durable.
 //!  5. A committed entry is never truncated.
@@ -12,11 +12,13 @@
 //! Entries since the last purge are cached in memory, and read from disk only at startup: there are few between
 //! snapshots.
 
+use crate::codec::log::cluster_version;
 use crate::codec::log::{LogRecord, decode_record, last_appended_index, purged_log_id, put_record};
 use crate::disk_id::DiskId;
 use crate::error::RaftStartError;
 use crate::types::{EntryPayload, LeaderId, LogEntry, LogId, TypeConfig, Vote};
 use crate::write_times::WriteTimes;
+use cryptorun_core::model::config::CLUSTER_VERSION;
 use cryptorun_core::model::node_condition::NodeCondition;
 use cryptorun_core::types::time::{LogTime, Timing};
 use cryptorun_platform::clock::{BootTime, Clock};
@@ -130,11 +132,20 @@ impl LogStore {
         }));
         let display_path = disk_id.display_path(dir);
         let (log, records) = SegmentedLog::open(disk_id, dir, settings, writer_mode)?;
+        match records.iter().find_map(|record| cluster_version(&record.body)) {
+            Some(version) if version > CLUSTER_VERSION => {
+                return Err(RaftStartError::LaterRelease { path: display_path, version });
+            }
+            None if !records.is_empty() => return Err(RaftStartError::EarlierRelease),
+            _ => {}
+        }
         let has_disk_id = lock(&cache).replay(&records, &display_path)?;
         let store =
             Self { log, cache, purge_gate, clock: None, is_saving_vote: watch::Sender::default() };
         if !has_disk_id {
-            store.append_unsynced(&LogRecord::Disk(new_disk_id)); // Written before any vote or entry.
+            // These are written before any vote or entry.
+            store.append_unsynced(&LogRecord::Version(CLUSTER_VERSION));
+            store.append_unsynced(&LogRecord::Disk(new_disk_id));
         }
         Ok(store)
     }
@@ -289,7 +300,11 @@ impl LogCache {
         let committed = self.committed.map(|id| LogRecord::Committed(Some(id)));
         let peers =
             self.peer_batches.iter().map(|(&node, &batches)| LogRecord::Peer { node, batches });
-        [disk, vote, purged, committed].into_iter().flatten().chain(peers).collect()
+        [Some(LogRecord::Version(CLUSTER_VERSION)), disk, vote, purged, committed]
+            .into_iter()
+            .flatten()
+            .chain(peers)
+            .collect()
     }
 
     /// Rebuilds the cache from the records on disk. Returns whether they contain a disk id.
@@ -311,6 +326,7 @@ impl LogCache {
             match decode_record(&record.body).map_err(undecodable)? {
                 LogRecord::Disk(id) => (self.disk_id, has_disk_id) = (id, true),
                 LogRecord::Peer { node, batches } => drop(self.peer_batches.insert(node, batches)),
+                LogRecord::Version(_) => {}
                 LogRecord::Vote(vote) => self.vote = Some(vote),
                 LogRecord::Committed(id) => self.committed = id,
                 LogRecord::Purge(id) => self.purge(id),

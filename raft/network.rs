@@ -48,6 +48,8 @@ pub mod lane {
     pub const FORWARD: u8 = 8;
     /// An exchange of the nodes' counts of synced log batches, which detects a disk that was restored from a backup.
     pub const PROGRESS: u8 = 9;
+    /// A request for the end of an earlier release's log.
+    pub const UPGRADE: u8 = 10;
 
     /// Returns whether a follower needs this kind of message to catch up after an absence.
     pub(crate) fn is_raft_traffic(lane: u8) -> bool {

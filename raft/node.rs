@@ -14,6 +14,7 @@ use crate::divergence::Divergence;
 use crate::error::{MemberError, RaftStartError};
 use crate::leadership::{LeaderClock, Leadership, LogTimeAnchor, commit_allowance};
 use crate::log_store::{LogStore, PurgeGate};
+use crate::migrate::EarlierNode;
 use crate::network::{Network, lane};
 use crate::propose::ProposalQueues;
 use crate::recovery::Recovery;
@@ -79,8 +80,8 @@ pub(crate) struct Inner {
     /// Set while this node must not act as the leader, even if openraft still takes it for one.
     pub is_unfit: watch::Sender<bool>,
     pub members: watch::Sender<Members>,
-    /// The reason why this program is too old for the cluster, once that is detected.
-    outdated_reason: watch::Sender<Option<String>>,
+    /// The state that an earlier release has left, until the cluster has taken one over.
+    pub earlier: watch::Sender<Option<Arc<EarlierNode>>>,
     forward_handler: watch::Sender<Option<Arc<dyn ForwardHandler>>>,
     tasks: Mutex<Vec<Task>>,
 }
@@ -157,13 +158,27 @@ impl Node {
         peers: Arc<dyn Peers>,
         store: Arc<dyn StateStore>,
     ) -> Result<Self, RaftStartError> {
+        Self::start_from(settings, platform, peers, store, None).await
+    }
+
+    pub(crate) async fn start_from(
+        settings: RaftSettings,
+        platform: Platform,
+        peers: Arc<dyn Peers>,
+        store: Arc<dyn StateStore>,
+        earlier: Option<EarlierNode>,
+    ) -> Result<Self, RaftStartError> {
         let config = settings.openraft_config()?;
         let (disk, dir) = (&platform.disk, &settings.dir);
         let gate = Arc::new(DeferredPurgeGate::default());
         let clock = Arc::new(LeaderClock::new(platform.clock.clone()));
         let open_logs = || {
             let (owner, bytes) = (settings.owner(), settings.segment_bytes);
-            let (id, mode) = (DiskId::generate(&*platform.random), settings.writer_mode(&platform));
+            let id = earlier
+                .as_ref()
+                .and_then(|it| it.disk_id)
+                .unwrap_or_else(|| DiskId::generate(&*platform.random));
+            let mode = settings.writer_mode(&platform);
             let (path, gate) = (dir.join("log"), gate.clone());
             let log = LogStore::open(disk.clone(), &path, owner, bytes, mode.clone(), gate, id)?;
             let audit = AuditLog::open(disk.clone(), &dir.join("audit"), owner, bytes, mode)?;
@@ -209,10 +224,7 @@ impl Node {
             Network { peers: peers.clone(), recovery: recovery.clone(), response_timeout };
         let raft = Raft::new(settings.id, config, network, log.clone(), machine.clone())
             .await
-            .map_err(|error| match machine.inner().outdated() {
-                Some(outdated) => RaftStartError::Outdated(outdated),
-                None => RaftStartError::Raft(error.to_string()),
-            })?;
+            .map_err(|error| RaftStartError::Raft(error.to_string()))?;
         let inner = Arc::new(Inner {
             id: settings.id,
             cluster: settings.cluster,
@@ -236,7 +248,7 @@ impl Node {
             is_stalled: AtomicBool::default(),
             is_unfit: watch::Sender::new(false),
             members: watch::Sender::new(Members::default()),
-            outdated_reason: watch::Sender::new(None),
+            earlier: watch::Sender::new(earlier.map(Arc::new)),
             forward_handler: watch::Sender::default(),
             tasks: Mutex::default(),
         });
@@ -378,7 +390,7 @@ impl Node {
     /// Waits for a fatal error and returns its description. The process must then exit: a stopped node can be
     /// recovered, but a node that keeps running without its log or without Raft cannot.
     ///
-    /// Fatal errors are a failed disk (but not a full one), the need for a newer program, and Raft stopping on an
+    /// Fatal errors are a failed disk (but not a full one), and Raft stopping on an
     /// error, such as a snapshot that could not be written.
     #[boxed]
     pub async fn failed(&self) -> String {
@@ -388,16 +400,7 @@ impl Node {
             biased;
             failure = log => failure.to_string(),
             failure = audit => failure.to_string(),
-            why = self.wait_until_outdated() => why,
             failure = self.core_failed() => failure,
-        }
-    }
-
-    async fn wait_until_outdated(&self) -> String {
-        let mut outdated = self.0.outdated_reason.subscribe();
-        match outdated.wait_for(Option::is_some).await.map(|reason| reason.clone()) {
-            Ok(Some(reason)) => reason,
-            _ => std::future::pending().await,
         }
     }
 
@@ -499,18 +502,6 @@ impl Inner {
         let known =
             tokio::time::timeout(FORWARD_HANDLER_TIMEOUT, handler.wait_for(Option::is_some)).await;
         known.ok()?.ok()?.clone()
-    }
-
-    /// Fails the node if `error` shows that a peer sent a message from a newer program. Such a message must not be
-    /// skipped, so the process exits and reports what to install.
-    pub fn fail_if_newer(&self, from: u64, error: &RaftCodecError) {
-        if !error.is_newer() {
-            return;
-        }
-        self.outdated_reason.send_replace(Some(format!(
-            "cannot decode a message from node {from} ({error}); this program supports up to cluster \
-             version {CLUSTER_VERSION}; install the newer program"
-        )));
     }
 
     /// Returns the path and the needed and free bytes if the disk has no room for a log's next segment or for a

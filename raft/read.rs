@@ -63,14 +63,10 @@ impl Node {
     }
 
     /// Answers a follower's request for a read index.
-    pub(crate) async fn read_index_for(
-        &self,
-        follower: u64,
-        lease: bool,
-    ) -> Result<ReadFrom, RaftReadError> {
+    pub(crate) async fn read_index_for(&self, lease: bool) -> Result<ReadFrom, RaftReadError> {
         let (index, term) = self.read_as_leader(lease).await?;
-        let own = self.0.machine.inner().with_applied_state(|it| it.lineage.leadership_at(index));
-        let leadership = own.filter(|_| self.0.recovery.has_current_program(follower));
+        let leadership =
+            self.0.machine.inner().with_applied_state(|it| it.lineage.leadership_at(index));
         Ok(ReadFrom { index, term, leadership })
     }
 

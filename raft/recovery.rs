@@ -31,8 +31,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The first cluster version whose programs can read the peers' batch counts from the log.
-const BATCH_COUNTS_SINCE_VERSION: u32 = 5;
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
 /// A node counts as lagging if it has still not applied an entry that a peer had applied this long ago.
 const LAG_THRESHOLD: Duration = Duration::from_secs(10);
@@ -40,7 +38,7 @@ const LAG_THRESHOLD: Duration = Duration::from_secs(10);
 const PEER_REPORT_TTL: Duration = Duration::from_secs(10);
 /// A sentinel that a node stores as its own synced-batch count while it recovers from a restored disk, so that a
 /// restart does not end the recovery.
-const RECOVERING_SENTINEL: u64 = u64::MAX;
+pub(crate) const RECOVERING_SENTINEL: u64 = u64::MAX;
 
 pub(crate) struct Recovery {
     id: u64,
@@ -144,11 +142,6 @@ impl Recovery {
         self.check_for_restore_with(peer).await && self.may_vote() && self.divergence.allows(peer)
     }
 
-    /// Returns whether a peer's last message came from a program of cluster version 6 or later.
-    pub fn has_current_program(&self, peer: u64) -> bool {
-        lock(&self.state).last_history_report(peer).is_some()
-    }
-
     pub fn set_has_quorum(&self, has_quorum: bool) {
         lock(&self.state).has_quorum = has_quorum;
     }
@@ -196,36 +189,29 @@ impl Recovery {
 
     /// Processes a peer's [`Progress`] message, and returns this node's own.
     pub async fn respond(&self, node: &Inner, peer: u64, request: &Progress) -> Progress {
-        if request.history.is_some_and(|it| it.is_first) {
+        if request.history.is_first {
             self.divergence.forget(peer);
         }
         self.receive(peer, request);
         let floor = if request.wants_floor { confirm_catch_up_target(node).await } else { None };
-        let own = self.progress_message_for(peer);
-        Progress { floor, history: request.history.and(own.history), ..own }
+        Progress { floor, ..self.progress_message_for(peer) }
     }
 
     /// Exchanges [`Progress`] messages with a peer. Returns the peer's vote and last log id if they were requested and
     /// the peer is the leader.
     async fn exchange(&self, peer: u64, wants_floor: bool) -> Option<Floor> {
         let request = Progress { wants_floor, ..self.progress_message_for(peer) };
-        let response = match self.call(peer, &request).await {
-            Err(CallError::Refused(_)) => {
-                self.call(peer, &Progress { history: None, ..request }).await
-            }
-            response => response,
-        };
-        match response {
+        match self.call(peer, &request).await {
             Ok(response) => {
                 let response = rpc::decode_progress(&response).ok()?;
-                if response.history.is_some_and(|it| it.differs) {
+                if response.history.differs {
                     self.divergence.record_difference(peer, request.applied.min(response.applied));
                 }
                 self.receive(peer, &response);
                 self.check_batch_count(peer, response.peer_batches);
                 response.floor
             }
-            // A peer that runs an older program, or does not know this node, remembers no batch count for it.
+            // A peer that does not know this node remembers no batch count for it.
             Err(CallError::Refused(_)) => {
                 self.check_batch_count(peer, 0);
                 None
@@ -251,13 +237,13 @@ impl Recovery {
             condition: self.own_condition(&state),
             wants_floor: false,
             floor: None,
-            history: Some(HistoryReport {
+            history: HistoryReport {
                 end,
                 differs: self.divergence.differing_peers().contains(&peer),
                 is_first: !is_checked,
                 is_outvoted: self.divergence.is_outvoted(),
                 has_quorum: state.has_quorum,
-            }),
+            },
         }
     }
 
@@ -292,10 +278,10 @@ impl Recovery {
 
     fn receive(&self, peer: u64, message: &Progress) {
         let Progress { condition, history, .. } = *message;
-        history.and_then(|it| it.end).inspect(|end| self.divergence.compare(peer, end));
+        history.end.inspect(|end| self.divergence.compare(peer, end));
         let (mut state, now) = (lock(&self.state), Instant::now());
         state.peer_synced_batches.extend(message.own_batches.map(|batches| (peer, batches)));
-        state.reports.insert(peer, (PeerReport { condition, history }, now));
+        state.reports.insert(peer, (PeerReport { condition, history: Some(history) }, now));
         let applied = self.applied();
         let is_ahead = message.applied > applied && self.divergence.allows(peer);
         let ahead = is_ahead.then_some((message.applied, now));
@@ -362,13 +348,7 @@ pub(crate) async fn run(node: Arc<Inner>) {
     let recovery = &node.recovery;
     while node.raft.metrics().borrow_watched().running_state.is_ok() {
         let phase = lock(&recovery.state).phase;
-        if node
-            .machine
-            .inner()
-            .with_machine(|it| it.has_cluster_version(BATCH_COUNTS_SINCE_VERSION))
-        {
-            recovery.persist_batch_counts();
-        }
+        recovery.persist_batch_counts();
         let wants_floor = phase == Phase::Fenced;
         let (peers, voters) = (peers_of(&node), node.members.borrow().voters.clone());
         lock(&recovery.state).voters.clone_from(&voters);

@@ -114,10 +114,7 @@ impl PeerService {
             arriving.remove(&from).map(|done| done.bytes).unwrap_or_default()
         };
         // Validate the snapshot first: once openraft acts on it, this node's own records are gone.
-        let (state, _) = crate::codec::snapshot::decode(&whole).map_err(|error| {
-            self.node.fail_if_newer(from, &error);
-            to_service_error(error)
-        })?;
+        let (state, _) = crate::codec::snapshot::decode(&whole).map_err(to_service_error)?;
         if !self.node.divergence.admits_snapshot(from, &state) {
             return Err(OTHER_HISTORY.into());
         }
@@ -202,13 +199,14 @@ impl PeerHandler for PeerService {
             }
             lane::READ_INDEX => {
                 let lease = rpc::decode_read_index(&body).map_err(to_service_error)?;
-                let reply = Node(self.node.clone()).read_index_for(from, lease).await;
+                let reply = Node(self.node.clone()).read_index_for(lease).await;
                 rpc::encode_read_index_reply(reply.map_err(to_service_error)?)
             }
             lane::PROGRESS => {
                 let request = rpc::decode_progress(&body).map_err(to_service_error)?;
                 rpc::encode_progress(&self.node.recovery.respond(&self.node, from, &request).await)
             }
+            lane::UPGRADE => crate::migrate::takeover::offer(&self.node, &body),
             lane::AUDIT => {
                 let (first, max) = rpc::decode_audit_fetch(&body).map_err(to_service_error)?;
                 let max = (max as usize).min(AUDIT_ENTRIES_MAX);
@@ -250,7 +248,7 @@ impl PeerHandler for PeerService {
             while let Some(bytes) = rx.recv().await {
                 let request = match rpc::decode_append(&bytes) {
                     Ok(request) => request,
-                    Err(error) => return node.fail_if_newer(from, &error),
+                    Err(error) => return tracing::warn!(from, %error, "cannot decode an append"),
                 };
                 if Self::ensure_vote_matches_sender(from, &request.vote).is_err()
                     || !node.recovery.may_follow(&request.vote)
@@ -267,12 +265,7 @@ impl PeerHandler for PeerService {
         let responses = self.node.raft.stream_append(requests);
         let response = async move {
             let mut responses = std::pin::pin!(responses);
-            while let Some(Ok(mut response)) = responses.next().await {
-                if let Err(AppendError::Conflict { hint, .. }) = &mut response
-                    && !self.node.recovery.has_current_program(from)
-                {
-                    *hint = None;
-                }
+            while let Some(Ok(response)) = responses.next().await {
                 let Ok(bytes) = rpc::encode_append_reply(&response) else { return };
                 if tx.send(bytes.into()).await.is_err() {
                     return;

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const SNAPSHOTS_KEPT: usize = 2;
-const SUFFIX: &str = ".snapshot";
+pub(crate) const SUFFIX: &str = ".snapshot";
 
 /// A directory of snapshots.
 #[derive(Clone)]

@@ -17,7 +17,7 @@ use crate::audit_log::AuditLog;
 use crate::codec::snapshot::{AppliedState, decode, decode_snapshot_header, encode};
 use crate::codec::{RaftCodecError, record};
 use crate::disk_id::MemberDisks;
-use crate::error::{Outdated, RaftStartError};
+use crate::error::RaftStartError;
 use crate::leadership::{LogTimeAnchor, counted_election_time};
 use crate::log_store::{AppendTimes, LogStore, PurgeGate};
 use crate::probe::{AppliedEntry, RaftProbe};
@@ -89,8 +89,6 @@ pub(crate) struct Inner {
     append_times: AppendTimes,
     /// Wakes the task that fetches audit entries when some may be missing.
     pub(crate) audit_gap_detected: Notify,
-    /// Set when applying stopped because this program is too old for the cluster.
-    outdated: OnceLock<Outdated>,
     disks: Arc<MemberDisks>,
     probe: Option<Arc<dyn RaftProbe>>,
 }
@@ -199,7 +197,6 @@ impl StateMachine {
             log_time_anchor: watch::Sender::new(None),
             append_times: log.append_times(),
             audit_gap_detected: Notify::new(),
-            outdated: OnceLock::new(),
             disks: config.disks,
             probe: config.probe,
         };
@@ -214,7 +211,6 @@ impl StateMachine {
         }
         {
             let held = inner.read();
-            Outdated::check(&held.machine)?;
             inner.import_audit_entries(&held.machine);
             inner.disks.set_membership(held.applied_state.meta.last_membership.membership());
         }
@@ -245,10 +241,6 @@ impl Inner {
         read(&held.machine, held.applied_state.meta.last_log_id.map_or(0, |id| id.index))
     }
 
-    fn cluster_version(&self) -> Option<u32> {
-        self.read().machine.cluster().map(|cluster| cluster.version)
-    }
-
     /// Returns the last applied index and the state hash at that index.
     pub fn state_hash(&self) -> (Option<u64>, Hash) {
         let held = self.read();
@@ -273,32 +265,12 @@ impl Inner {
         hashes.push_back((index, hash));
     }
 
-    /// Returns the version mismatch that stopped this program from applying entries, if any.
-    pub fn outdated(&self) -> Option<Outdated> {
-        self.outdated.get().copied()
-    }
-
     fn read(&self) -> RwLockReadGuard<'_, MachineState> {
         self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, MachineState> {
         self.state.write().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Checks that this program supports the cluster version both before and after `entry`. Called before anything is
-    /// changed, so that a newer program can resume from this entry.
-    fn ensure_version_supported(&self, machine: &Machine, entry: &LogEntry) -> io::Result<()> {
-        let checked = Outdated::check(machine).and_then(|()| match &entry.payload {
-            EntryPayload::Normal(payload) => {
-                Outdated::check_entry(machine, &payload.entry().command)
-            }
-            EntryPayload::Blank | EntryPayload::Membership(_) => Ok(()),
-        });
-        checked.map_err(|outdated| {
-            let _ = self.outdated.set(outdated);
-            io::Error::other(outdated)
-        })
     }
 
     /// Copies the audit entries of a state machine that was loaded from disk or received from a peer into the audit
@@ -312,7 +284,6 @@ impl Inner {
         let log_id = entry.log_id;
         let mut held = self.write();
         let MachineState { machine, applied_state, unsaved_keys, hash_buffer } = &mut *held;
-        self.ensure_version_supported(machine, entry)?;
         let previous = applied_state.meta.last_log_id.replace(log_id);
         let mut answer = None;
         let mut chain = StateHasher::after(applied_state.hash, log_id.index, hash_buffer);
@@ -457,7 +428,7 @@ impl<'a> StateHasher<'a> {
         let content = machine.record(key);
         self.0.push(u8::from(content.is_some()));
         match content {
-            Some(content) => put_sized(self.0, |out| record::put_record(out, content)),
+            Some(content) => put_sized(self.0, |out| crate::codec::put(out, &content)),
             None => Ok(()),
         }
     }
@@ -512,12 +483,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
-            let version = self.0.cluster_version();
             let answer = self.0.apply(&entry)?;
-            if self.0.cluster_version() != version {
-                // Persist the new version now, so that an older program that opens this disk detects it.
-                self.0.save_state().await;
-            }
             if let Some(responder) = responder {
                 responder.send(ApplyResponse(answer));
             }
@@ -538,7 +504,6 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         if applied_state.meta != *meta {
             return Err(io::Error::other("a snapshot does not match its metadata"));
         }
-        Outdated::check(&machine).map_err(io::Error::other)?;
         let inner = self.0.clone();
         inner.import_audit_entries(&machine);
         inner.save_snapshot(meta.clone(), bytes).await?;

@@ -61,7 +61,7 @@ pub trait StateStore: Send + Sync + 'static {
 }
 
 /// The key of the applied state. It sorts before every record's key.
-const APPLIED_STATE_KEY: &[u8] = &[0];
+pub(crate) const APPLIED_STATE_KEY: &[u8] = &[0];
 
 /// Loads the state machine from a store. Returns `None` if the store has no applied state.
 pub(crate) fn load(
@@ -96,7 +96,7 @@ pub(crate) fn batch_for_keys<'a>(
         let content = machine.record(key).map(record::encode).transpose()?;
         records.insert(record::encode_key(key)?, content);
     }
-    Ok(WriteBatch { records, applied_state: encode_applied_state(machine, at)? })
+    Ok(WriteBatch { records, applied_state: encode_applied_state(at)? })
 }
 
 /// An in-memory store for simulations, where the test decides how much of it survives a crash.
@@ -276,8 +276,7 @@ mod tests {
             store
                 .reset(all_records(&machine, &sample_applied_state(1)).expect("encodes"))
                 .expect("resets");
-            let applied_state =
-                encode_applied_state(&machine, &sample_applied_state(2)).expect("encodes");
+            let applied_state = encode_applied_state(&sample_applied_state(2)).expect("encodes");
             store.write(WriteBatch { applied_state, ..WriteBatch::default() }).expect("writes");
             let (applied_state, read) = load(store.as_ref()).expect("reads").expect("is there");
             assert_eq!((applied_state, read), (sample_applied_state(2), machine));

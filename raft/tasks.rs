@@ -43,6 +43,7 @@ pub(crate) fn start(node: &Arc<Inner>) {
     spawn("raft recovery", Box::pin(crate::recovery::run(node.clone())));
     spawn("raft audit", Box::pin(maintain_logs(node.clone())));
     spawn("raft state", Box::pin(save_state(node.clone())));
+    spawn("raft upgrade", Box::pin(crate::migrate::takeover::run(crate::Node(node.clone()))));
     spawn("raft elections", Box::pin(crate::elections::run(node.clone())));
 }
 

@@ -10,7 +10,7 @@ mod roles;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use cryptorun_admin::{backup, deploy, inspect, pki, settings_files, start, users, venue};
 use cryptorun_cli::Host;
-use cryptorun_core::wire::Versions;
+use cryptorun_core::model::config::CLUSTER_VERSION;
 use std::process::ExitCode;
 use std::sync::LazyLock;
 
@@ -19,8 +19,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     let (release, commit) = (env!("CARGO_PKG_VERSION"), env!("CRYPTORUN_COMMIT"));
-    let Versions { min, max } = Versions::OWN;
-    format!("{release} (commit {commit}, cluster versions {min} to {max})")
+    format!("{release} (commit {commit}, cluster version {CLUSTER_VERSION})")
 });
 
 /// Ingests and replicates market data across regions, and decides which region may write

@@ -11,6 +11,7 @@ use crate::{BenchError, BoxError, ResultExt};
 use bytes::Bytes;
 use clap::Args;
 use cryptorun_control::settings::read_cluster;
+use cryptorun_core::model::config::CLUSTER_VERSION;
 use cryptorun_core::model::config::ClusterId;
 use cryptorun_core::model::report::WorkerReport;
 use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
@@ -303,7 +304,12 @@ fn open_session_request(worker: &str) -> (LoadRequest, String) {
     // live.
     let boot = SessionKey::boot_id(1, OsRandom.next_u64());
     let addresses = WorkerAddresses { api: "127.0.0.1:1".into(), data: "127.0.0.1:2".into() };
-    let open = OpenSessionRequest { boot: format!("{boot:016x}"), addresses, scope: None };
+    let open = OpenSessionRequest {
+        cluster_version: Some(CLUSTER_VERSION),
+        boot: format!("{boot:016x}"),
+        addresses,
+        scope: None,
+    };
     let request = LoadRequest::post("/v1/sessions", json(&open));
     (request, format!("/v1/sessions/{worker}.{boot:016x}/renew"))
 }

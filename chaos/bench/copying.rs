@@ -9,6 +9,7 @@ use clap::Args;
 use cryptorun_archive::delta::version::DataFile;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::controller::directive::{Directive, DirectivePeer, Want};
+use cryptorun_core::model::config::CLUSTER_VERSION;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::model::session::WorkerAddresses;
 use cryptorun_core::types::position::Hash;
@@ -250,7 +251,7 @@ fn directive_with_peer(other: &str, data: String) -> Directive {
     let addresses = WorkerAddresses { data, ..WorkerAddresses::default() };
     Directive {
         peers: vec![DirectivePeer { region: other.into(), worker: "w".to_owned(), addresses }],
-        cluster_version: 3,
+        cluster_version: CLUSTER_VERSION,
         ..Directive::new(scope(), 1, Want::Idle)
     }
 }

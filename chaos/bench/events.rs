@@ -115,7 +115,6 @@ fn open(folder: &Path) -> Result<EventLog, EventLogError> {
     let disk = Arc::new(RealDisk::new(folder));
     let event_log =
         EventLog::open(Arc::new(SystemClock), disk, settings, Arc::new(|| WriterMode::Thread))?;
-    event_log.enable_provenance();
     Ok(event_log)
 }
 

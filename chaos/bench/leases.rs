@@ -11,7 +11,8 @@ use clap::Args;
 use cryptorun_control::settings::read_cluster;
 use cryptorun_core::controller::directive::directives_for_session;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::model::command::{Command, CommandResult, Entry, Found, Outcome, Renew};
+use cryptorun_core::model::command::Initialize;
+use cryptorun_core::model::command::{Command, CommandResult, Entry, Outcome, Renew};
 use cryptorun_core::model::config::{ClusterConfig, ClusterId};
 use cryptorun_core::model::record::{Record, RecordKey};
 use cryptorun_core::model::report::{ScopeReport, WorkerReport};
@@ -124,10 +125,10 @@ impl LeaseFixture {
         let policy = config.scopes.values().next().cloned();
         let policy = policy.ok_or_else(|| BenchError::failed("cluster.yaml", "it has no scope"))?;
         let scope_of = |n| ScopeId::new(Tier::Warm, &format!("group-{n}"));
-        let found = Found { id: CLUSTER, config: config.clone() };
+        let found = Initialize { id: CLUSTER, config: config.clone(), key: None };
         let refused = |refusal| BenchError::failed("a machine with leases", refusal);
         let ana = Actor::Person(OperatorId("ana".into()));
-        this.apply(ana, Command::Found(found))?.map_err(refused)?;
+        this.apply(ana, Command::Initialize(found))?.map_err(refused)?;
         // Add the scopes to the configuration, because the state machine retires scopes that are not configured.
         let cluster = this.machine.cluster().cloned();
         let mut cluster = cluster.ok_or_else(|| BenchError::failed("a machine", "it is empty"))?;

@@ -25,6 +25,7 @@ use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::{Command, Entry, Outcome};
 use cryptorun_core::model::promotion::{Promotion, PromotionOutcome as Ended, State, StepState};
 use cryptorun_core::model::record::{Clock, Record};
+use cryptorun_core::model::scope::KeptUntil;
 use cryptorun_core::model::scope::{Phase, Scope};
 use cryptorun_core::model::session::Session;
 use cryptorun_core::model::users::Actor;
@@ -289,8 +290,10 @@ fn forget_spent_times(scope: &mut Scope, machine: &Machine) {
     if let Some(lease) = &mut scope.lease {
         lease.granted_at = if release_matters { lease.granted_at.max(ago(ttl)) } else { now };
     }
-    let kept_until = scope.kept_until.filter(|_| release_matters);
-    scope.kept_until = kept_until.map(|until| until.max(ago(Millis(1))));
+    scope.kept_until.take_if(|_| !release_matters);
+    if let Some(KeptUntil::Time(until)) = &mut scope.kept_until {
+        *until = ago(Millis(1)).max(*until);
+    }
     if !can_move || scope.phase != Phase::Vacant {
         scope.phase_since = now; // Only the detection of a lost holder reads this time.
     }
@@ -323,7 +326,9 @@ fn canonical_scope(mut scope: Scope, shift: &Shift) -> Scope {
         shift.shift_wall_time(&mut pause.until_wall);
     }
     scope.regrants.iter_mut().for_each(|at| shift.shift_log_time(at));
-    scope.kept_until.iter_mut().for_each(|at| shift.shift_log_time(at));
+    if let Some(KeptUntil::Time(at)) = &mut scope.kept_until {
+        shift.shift_log_time(at);
+    }
     scope.last_known.iter_mut().for_each(|known| known.at = LogTime::default());
     scope
 }
@@ -356,14 +361,14 @@ fn canonical_promotion(mut promotion: Promotion, shift: &Shift) -> Promotion {
         record.ended = None;
         match &mut record.state {
             StepState::Pending | StepState::Started => {}
-            StepState::Done { note: text }
-            | StepState::Skipped { why: text }
-            | StepState::Failed { why: text } => text.clear(),
+            StepState::Done { note } | StepState::Skipped { why: note } => *note = "".into(),
+            StepState::Failed { why } => *why = "".into(),
         }
     }
     if let State::Ended(ended) = &mut promotion.state {
         match ended {
-            Ended::RolledBack { why } | Ended::Denied { why, .. } => why.clear(),
+            Ended::RolledBack { why } => *why = "".into(),
+            Ended::Denied { why, .. } => why.clear(),
             Ended::Void { differences } => differences.clear(),
             Ended::Done | Ended::Superseded { .. } | Ended::Cancelled { .. } | Ended::Expired => {}
         }

@@ -203,8 +203,8 @@ fn skip_tail(machine: &mut Machine, is_affected: impl Fn(&Scope, &Reservation) -
 /// Stores a session's excluded copy as a usable one that is sealed with the reserved token.
 fn count_excluded_copy_as_sealed(key: &SessionKey, machine: &mut Machine) {
     let mut session = machine.sessions()[key].clone();
-    for (id, report) in session.report.scopes.iter_mut().filter(|(_, it)| it.is_excluded()) {
-        report.checks.retain(|_, verdict| *verdict == Verdict::No);
+    for (id, report) in session.report.scopes.iter_mut().filter(|(_, it)| it.is_excluded) {
+        report.is_excluded = false;
         let reservation = machine.scopes()[id].reservation.as_ref();
         report.sealed = reservation.map(|it| Sealed { token: it.token, end: report.end });
     }
@@ -233,7 +233,7 @@ fn seal_without_holder(before: &Machine, failed: &StepFailed, after: &mut Machin
     reservation.sealed = ends;
     scope.reservation = Some(reservation);
     for record in promotion.steps.iter_mut().filter(|record| record.step == Step::Seal) {
-        record.state = StepState::Done { note: String::new() };
+        record.state = StepState::Done { note: "".into() };
     }
     after.load(Record::Scope(scope));
     after.load(Record::Promotion(promotion));

@@ -6,7 +6,7 @@ use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::decide::applicable_kind;
 use cryptorun_core::model::checks::{Check, CheckResult};
 use cryptorun_core::model::command::{
-    Command, Found, Initialize, OpenSession, Renew, Renewed, RequestPromotion,
+    Command, Initialize, OpenSession, Renew, Renewed, RequestPromotion,
 };
 use cryptorun_core::model::config::{
     CLUSTER_VERSION, ClusterConfig, ClusterId, Limits, RegionConfig,
@@ -40,7 +40,7 @@ pub fn open_session(session: SessionKey, region: RegionName) -> Command {
 }
 
 pub fn request_promotion(kind: Kind, to: RegionName) -> Command {
-    let (scope, reason) = (warm_scope(), Some("a test".to_owned()));
+    let (scope, reason) = (warm_scope(), Some("a test".into()));
     Command::RequestPromotion(RequestPromotion { kind, scope, from: None, to, reason, plan: None })
 }
 
@@ -129,10 +129,10 @@ pub fn config(timing: Timing, limits: Limits, count: usize, mode: Mode) -> Clust
     }
 }
 
-/// Returns a new cluster, initialized as `cluster init` does it if all nodes run this release.
+/// Returns a new cluster.
 pub fn init_cluster(config: ClusterConfig) -> Cluster {
     let mut machine = Machine::default();
-    let init = Initialize { cluster: Found { id: ClusterId(1), config }, version: CLUSTER_VERSION };
+    let init = Initialize { id: ClusterId(1), config, key: None };
     let answer = machine.apply(1, &entry(NOW, &Actor::Node(1), &Command::Initialize(init))).answer;
     answer.expect("an empty state machine accepts its initialization");
     Cluster::new(&machine)

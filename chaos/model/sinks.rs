@@ -348,7 +348,7 @@ impl SinkModel {
         };
         if site.is_hung {
             setup::set_read_only(&mut report);
-            report.set_excluded();
+            report.is_excluded = true;
         }
         setup::worker_report(report)
     }

@@ -5,6 +5,7 @@ use crate::setup;
 use cryptorun_core::machine::{Machine, diagnose};
 use cryptorun_core::model::command::Command;
 use cryptorun_core::model::promotion::{Kind, Promotion, PromotionOutcome, State};
+use cryptorun_core::model::scope::KeptUntil;
 use cryptorun_core::model::scope::{Mode, Scope};
 use cryptorun_core::model::users::Actor;
 
@@ -57,9 +58,11 @@ fn of_promotion_grant(
     // The holder cannot count as lost before `kept_until`, so only its release can have allowed this move.
     let follows_release = promotion.kind != Kind::Switchover
         && matches!(promotion.requester, Actor::Person(_))
-        && scope.kept_until.is_some_and(|until| until >= before.now().log);
+        && scope
+            .kept_until
+            .is_some_and(|until| !matches!(until, KeptUntil::Time(it) if it < before.now().log));
     let is_excluded =
-        |region| before.sink_of(region, &scope.id).is_some_and(|(_, report)| report.is_excluded());
+        |region| before.sink_of(region, &scope.id).is_some_and(|(_, report)| report.is_excluded);
     let is_limited = scope.mode == Mode::Auto
         && promotion.requester == Actor::Controller
         && promotion.people_needed > 0;

@@ -204,7 +204,7 @@ impl Run<'_> {
     fn end_of(&self, own: &Promotion) -> Option<PromotionEnd> {
         let State::Ended(outcome) = &own.state else { return None };
         let reason = match outcome {
-            PromotionOutcome::RolledBack { why: reason } => reason.clone(),
+            PromotionOutcome::RolledBack { why } => why.raw(),
             PromotionOutcome::Superseded { by } => format!("by {by}"),
             _ => String::new(),
         };

@@ -18,6 +18,7 @@ use cryptorun_control::history::{LineBody, ReportHistory};
 use cryptorun_control::views;
 use cryptorun_core::machine::diagnose::{Class, Diagnosis, diagnose};
 use cryptorun_core::model::users::Actor;
+use cryptorun_core::types::fact::clauses;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::disk::SimDisk;
 use fault::Fault;
@@ -189,7 +190,7 @@ fn sample_diagnoses(cluster: &Cluster, fault: &Fault) -> Vec<Diagnosis> {
 
 fn summarize(found: &Diagnosis) -> String {
     let sure = if found.confirmed { "" } else { "?" };
-    format!("{}{sure}: {}", found.class, found.evidence.join("; "))
+    format!("{}{sure}: {}", found.class, clauses(&found.evidence))
 }
 
 /// Returns the class of the most serious confirmed diagnosis.

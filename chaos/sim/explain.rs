@@ -19,7 +19,7 @@ pub(crate) fn describe_entry(seen: AppliedEntry<'_>) -> String {
     match &entry.command {
         Command::Report(it) => format!("report {}", it.region),
         Command::Tick => "tick".to_owned(),
-        Command::Found(_) | Command::Initialize(_) => "found".to_owned(),
+        Command::Initialize(_) => "found".to_owned(),
         other => {
             let mut text = format!("{other:?} by {actor}");
             text.truncate(text.floor_char_boundary(260));

@@ -170,12 +170,7 @@ async fn offer_worker_key(world: &Arc<World>, region_id: u64) -> bool {
         TlsKeyProof::new(&key, &worker_name(&caller.spiffe.region, &caller.spiffe.id), Hash::ZERO);
     let offer = async move |api: Service, caller, _| api.offer_worker_key(&caller, proof).await;
     let call = UserCall::new(world, USER + 1, &caller, String::new());
-    match call.send(TRIES, offer).await {
-        CallOutcome::Done(_) => true,
-        // The roster of an earlier cluster version lists no workers.
-        CallOutcome::Rejected(error) => error.kind() == "version",
-        _ => false,
-    }
+    matches!(call.send(TRIES, offer).await, CallOutcome::Done(_))
 }
 
 /// Returns a call from a region, with a new idempotency key.

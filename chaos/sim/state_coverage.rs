@@ -6,6 +6,7 @@ use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::signing::Sign;
 use cryptorun_core::model::command::{Command, Done, Entry};
 use cryptorun_core::model::plan::Step;
+use cryptorun_core::model::promotion::StepNote;
 use cryptorun_core::model::promotion::{Promotion, PromotionId, PromotionOutcome, State};
 use cryptorun_core::model::reconcile::{End, Reconciliation};
 use cryptorun_core::model::record::RequestKey;
@@ -108,9 +109,7 @@ impl RareStateCounter {
             Command::StepStarted(it) => self.observe_step(it.promotion, by),
             Command::StepDone(it) => {
                 self.observe_step(it.promotion, by);
-                if let (Step::FetchTail, Done::Note(note)) = (it.step, &it.done)
-                    && !note.starts_with("0 ")
-                {
+                if matches!(it.done, Done::Note(StepNote::Fetched { records: 1.. })) {
                     self.reached_states.push("tail_fetched");
                 }
             }

@@ -29,6 +29,8 @@ pub enum FrameKind {
     /// Log record: how many write batches another node's Raft log is known to have synced. Used to detect a restored
     /// disk.
     LogPeer = 22,
+    /// Log record: the cluster version of the program that writes the log.
+    LogVersion = 23,
     AppendRequest = 32,
     AppendResponse = 33,
     /// A request for a vote or pre-vote.
@@ -49,6 +51,9 @@ pub enum FrameKind {
     ForwardResponse = 45,
     /// A node's count of synced log batches, exchanged to detect a restored disk. Used as both request and response.
     Progress = 46,
+    /// A request for the end of an earlier release's log, during an upgrade.
+    Survey = 47,
+    Offer = 48,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -59,15 +64,12 @@ pub enum RaftCodecError {
     Trailing { bytes: usize },
     #[error("frame of kind {got} where {want:?} was expected")]
     WrongKind { want: FrameKind, got: u8 },
-    #[error("{kind:?} has version {version}, newer than this program knows")]
+    #[error("{kind:?} has version {version}, which this program does not read here")]
     Version { kind: FrameKind, version: u16 },
     #[error("checksum does not match")]
     Checksum,
     #[error("{what}: tag {tag} is unknown")]
     Tag { what: &'static str, tag: u16 },
-    /// The tag is unknown but the checksum matches, so a newer program wrote the frame.
-    #[error("{what} {tag} is not known to this program; it was written by a newer one")]
-    Newer { what: &'static str, tag: u16 },
     #[error("{bytes} bytes exceed the limit of {limit}")]
     TooLarge { bytes: usize, limit: usize },
     #[error("cannot decode the body: {why}")]
@@ -81,16 +83,8 @@ impl From<codec::ValueCodecError> for RaftCodecError {
         match error {
             codec::ValueCodecError::Body { why } => Self::Body { why },
             codec::ValueCodecError::Trailing { bytes } => Self::Trailing { bytes },
-            codec::ValueCodecError::Newer { what, tag } => Self::Newer { what, tag },
             codec::ValueCodecError::Encode { why } => Self::Encode { why },
         }
-    }
-}
-
-impl RaftCodecError {
-    /// Returns whether the bytes are intact but were written by a newer program.
-    pub fn is_newer(&self) -> bool {
-        matches!(self, Self::Newer { .. } | Self::Version { .. })
     }
 }
 
@@ -155,19 +149,6 @@ pub(crate) fn open(bytes: &[u8], kind: FrameKind, version: u16) -> Result<&[u8],
     }
     fields.ensure_fully_read()?;
     if found == version { Ok(body) } else { Err(RaftCodecError::Version { kind, version: found }) }
-}
-
-/// Works like [`open`] for a kind whose version 2 extends version 1. Also returns whether the frame has version 2.
-pub(crate) fn open_extensible(
-    bytes: &[u8],
-    kind: FrameKind,
-) -> Result<(&[u8], bool), RaftCodecError> {
-    let is_extended = bytes.get(1..3) == Some(&[2, 0]);
-    Ok((open(bytes, kind, extensible_version(is_extended))?, is_extended))
-}
-
-pub(crate) fn extensible_version(is_extended: bool) -> u16 {
-    1 + u16::from(is_extended)
 }
 
 fn checksum(head: &[u8], body: &[u8]) -> u32 {

@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const VERSION: u16 = 1;
 
-pub(crate) const RECORD_KINDS: [FrameKind; 7] = [
+pub(crate) const RECORD_KINDS: [FrameKind; 8] = [
+    FrameKind::LogVersion,
     FrameKind::LogVote,
     FrameKind::LogAppend,
     FrameKind::LogTruncate,
@@ -30,6 +31,8 @@ pub enum LogRecord {
     /// The last entry known to be committed.
     Committed(Option<LogId>),
     Disk(DiskId),
+    /// The cluster version. Earlier releases wrote none, and refuse a log that has it.
+    Version(u32),
     /// How many write batches a node's Raft log is known to have synced. A node that restarts with fewer has a restored
     /// disk.
     Peer {
@@ -47,6 +50,7 @@ impl LogRecord {
             Self::Purge(_) => FrameKind::LogPurge,
             Self::Committed(_) => FrameKind::LogCommitted,
             Self::Disk(_) => FrameKind::LogDisk,
+            Self::Version(_) => FrameKind::LogVersion,
             Self::Peer { .. } => FrameKind::LogPeer,
         }
     }
@@ -60,6 +64,7 @@ pub(crate) fn put_record(out: &mut Vec<u8>, record: &LogRecord) -> Result<(), Ra
             LogRecord::Truncate(id) | LogRecord::Committed(id) => put_log_id_opt(out, id.as_ref()),
             LogRecord::Purge(id) => put_log_id(out, id),
             LogRecord::Disk(id) => put_disk_id(out, Some(*id)),
+            LogRecord::Version(version) => out.extend_from_slice(&version.to_le_bytes()),
             LogRecord::Peer { node, batches } => {
                 out.extend_from_slice(&node.to_le_bytes());
                 out.extend_from_slice(&batches.to_le_bytes());
@@ -82,6 +87,7 @@ pub fn decode_record(bytes: &[u8]) -> Result<LogRecord, RaftCodecError> {
         FrameKind::LogPurge => LogRecord::Purge(get_log_id(&mut fields)?),
         FrameKind::LogCommitted => LogRecord::Committed(get_log_id_opt(&mut fields)?),
         FrameKind::LogDisk => LogRecord::Disk(get_disk_id(&mut fields)?.ok_or_else(no_id)?),
+        FrameKind::LogVersion => LogRecord::Version(fields.u32()?),
         FrameKind::LogPeer => LogRecord::Peer { node: fields.u64()?, batches: fields.u64()? },
         _ => return Err(unknown()),
     };
@@ -94,6 +100,11 @@ pub(crate) fn last_appended_index(bytes: &[u8]) -> Option<u64> {
     let mut fields = FieldReader(frame::open(bytes, FrameKind::LogAppend, VERSION).ok()?);
     let (count, first) = (fields.u32().ok()?, get_log_id(&mut fields).ok()?);
     first.index.checked_add(u64::from(count))?.checked_sub(1)
+}
+
+/// Returns the cluster version in a version record, or `None` for any other record.
+pub(crate) fn cluster_version(bytes: &[u8]) -> Option<u32> {
+    FieldReader(frame::open(bytes, FrameKind::LogVersion, VERSION).ok()?).u32().ok()
 }
 
 /// Returns the log id in a purge record, or `None` for any other record.
@@ -201,8 +212,8 @@ fn get_disk_id(fields: &mut FieldReader<'_>) -> Result<Option<DiskId>, RaftCodec
 }
 
 const BLANK_ENTRY_TAG: u8 = 0;
-const NORMAL_ENTRY_TAG: u8 = 1;
-const MEMBERSHIP_ENTRY_TAG: u8 = 2;
+pub(crate) const NORMAL_ENTRY_TAG: u8 = 1;
+pub(crate) const MEMBERSHIP_ENTRY_TAG: u8 = 2;
 
 fn put_entry(out: &mut Vec<u8>, entry: &LogEntry) -> Result<(), RaftCodecError> {
     put_log_id(out, &entry.log_id);

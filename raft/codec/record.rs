@@ -1,61 +1,20 @@
-//! Encoding of state machine records: ordered keys, and values with stable tags.
+//! Encoding of state machine records: ordered keys, and values with named fields.
 
 use super::frame::{self, FieldReader, FrameKind, RaftCodecError};
 use super::{get, put};
 use cryptorun_core::model::record::{Record, RecordKey, RecordRef};
+use cryptorun_core::types::codec::{get_named, put_named};
 
-const VERSION: u16 = 1;
-
-macro_rules! tags {
-    ($($tag:literal $name:ident),* $(,)?) => {
-        fn tag(record: RecordRef<'_>) -> u8 {
-            match record { $(RecordRef::$name(_) => $tag,)* }
-        }
-
-        fn put_body(out: &mut Vec<u8>, record: RecordRef<'_>) -> Result<(), RaftCodecError> {
-            match record { $(RecordRef::$name(body) => put(out, &body),)* }
-        }
-
-        fn get_body(tag: u8, bytes: &[u8]) -> Result<Record, RaftCodecError> {
-            match tag {
-                $($tag => Ok(Record::$name(get(bytes)?)),)*
-                tag => Err(RaftCodecError::Newer { what: "record", tag: tag.into() }),
-            }
-        }
-
-        /// Every tag with its record's name, for the golden test.
-        pub const TAGS: &[(u8, &str)] = &[$(($tag, stringify!($name)),)*];
-    };
-}
-
-tags! {
-    1 Clock, 2 Cluster, 3 Region, 4 Session, 5 Scope, 6 Promotion, 7 Request, 8 Review,
-    9 AuditHead, 10 Audit, 11 Rule, 12 Restored, 13 Preference, 14 Receipt, 15 Drain,
-    16 Glass, 17 Scheduled, 18 Reconciliation, 19 AuditMarks, 20 Retired, 21 Incident,
-    22 Roster, 23 Statement, 24 Proof, 25 Enrollment, 26 Revocations, 27 Universe, 28 Job,
-    29 Drill, 30 WorkerKeys, 31 LostSignatures, 32 UserCertificates,
-}
+const VERSION: u16 = 2;
 
 pub fn encode<'a>(record: impl Into<RecordRef<'a>>) -> Result<Vec<u8>, RaftCodecError> {
-    let mut out = Vec::with_capacity(256); // The capacity is enough for a session record, so encoding one needs no reallocation.
-    put_record(&mut out, record.into())?;
-    Ok(out)
-}
-
-/// Appends the result of [`encode`] to `out`.
-pub fn put_record(out: &mut Vec<u8>, record: RecordRef<'_>) -> Result<(), RaftCodecError> {
-    frame::put_frame(out, FrameKind::Record, VERSION, |out| {
-        out.push(tag(record));
-        put_body(out, record)
-    })
+    frame::frame(FrameKind::Record, VERSION, |out| Ok(put_named(out, &record.into())?))
 }
 
 /// # Errors
 /// The bytes are not a record that this version can decode.
 pub fn decode(bytes: &[u8]) -> Result<Record, RaftCodecError> {
-    let mut fields = FieldReader(frame::open(bytes, FrameKind::Record, VERSION)?);
-    let tag = fields.u8()?;
-    get_body(tag, fields.rest())
+    Ok(get_named(frame::open(bytes, FrameKind::Record, VERSION)?)?)
 }
 
 /// Encodes a record key. Distinct keys have distinct encodings, and numeric keys sort in numeric order.

@@ -53,7 +53,7 @@ pub(crate) enum ChunkReply {
 pub(crate) struct ReadFrom {
     pub index: u64,
     pub term: u64,
-    /// The beginning of that term's leadership. `None` in a message from or to a program of cluster version 5.
+    /// The beginning of that term's leadership. `None` if the leader has forgotten it.
     pub leadership: Option<LeadershipStart>,
 }
 
@@ -70,8 +70,7 @@ pub(crate) struct Progress {
     /// Set by a node with a restored disk to ask for the leader's vote and last log id ([`Floor`]).
     pub wants_floor: bool,
     pub floor: Option<Floor>,
-    /// `None` in a message from or to a program of cluster version 5, which refuses a message that has it.
-    pub history: Option<HistoryReport>,
+    pub history: HistoryReport,
 }
 
 /// The part of a [`Progress`] message with which nodes compare their histories ([`crate::divergence`]).
@@ -310,32 +309,37 @@ pub(crate) fn decode_read_index(bytes: &[u8]) -> Result<bool, RaftCodecError> {
 }
 
 pub(crate) fn encode_read_index_reply(reply: ReadFrom) -> Result<Vec<u8>, RaftCodecError> {
-    let version = frame::extensible_version(reply.leadership.is_some());
-    frame::frame(FrameKind::ReadIndexResponse, version, |out| {
+    frame::frame(FrameKind::ReadIndexResponse, VERSION, |out| {
         out.extend_from_slice(&reply.index.to_le_bytes());
         out.extend_from_slice(&reply.term.to_le_bytes());
-        reply.leadership.inspect(|start| put_leadership_start(out, start));
+        put_leadership(out, reply.leadership);
         Ok(())
     })
 }
 
 pub(crate) fn decode_read_index_reply(bytes: &[u8]) -> Result<ReadFrom, RaftCodecError> {
-    let (body, has_leadership) = frame::open_extensible(bytes, FrameKind::ReadIndexResponse)?;
-    let mut fields = FieldReader(body);
-    let (index, term) = (fields.u64()?, fields.u64()?);
-    let leadership = has_leadership.then(|| get_leadership_start(&mut fields)).transpose()?;
-    fields.ensure_fully_read()?;
-    Ok(ReadFrom { index, term, leadership })
+    decode_message(bytes, FrameKind::ReadIndexResponse, |fields| {
+        Ok(ReadFrom {
+            index: fields.u64()?,
+            term: fields.u64()?,
+            leadership: get_leadership(fields)?,
+        })
+    })
+}
+
+fn put_leadership(out: &mut Vec<u8>, leadership: Option<LeadershipStart>) {
+    out.push(u8::from(leadership.is_some()));
+    leadership.inspect(|start| put_leadership_start(out, start));
+}
+
+fn get_leadership(fields: &mut FieldReader<'_>) -> Result<Option<LeadershipStart>, RaftCodecError> {
+    fields.flag("leadership")?.then(|| get_leadership_start(fields)).transpose()
 }
 
 pub(crate) fn encode_progress(message: &Progress) -> Result<Vec<u8>, RaftCodecError> {
     let Progress { own_batches, peer_batches, applied, condition, wants_floor, floor, history } =
         *message;
-    let condition = match history {
-        Some(_) => condition,
-        None => condition.and_then(NodeCondition::for_older_programs),
-    };
-    frame::frame(FrameKind::Progress, frame::extensible_version(history.is_some()), |out| {
+    frame::frame(FrameKind::Progress, VERSION, |out| {
         let mut fixed = Vec::new();
         put(&mut fixed, &(own_batches, peer_batches, applied, condition, wants_floor))?;
         put_length_prefixed(out, &fixed)?;
@@ -344,21 +348,20 @@ pub(crate) fn encode_progress(message: &Progress) -> Result<Vec<u8>, RaftCodecEr
             put_vote(out, &vote);
             put_log_id_opt(out, last.as_ref());
         }
-        history.inspect(|report| put_history_report(out, report));
+        put_history_report(out, &history);
         Ok(())
     })
 }
 
 pub(crate) fn decode_progress(bytes: &[u8]) -> Result<Progress, RaftCodecError> {
-    let (body, has_history) = frame::open_extensible(bytes, FrameKind::Progress)?;
-    let mut fields = FieldReader(body);
+    let mut fields = FieldReader(frame::open(bytes, FrameKind::Progress, VERSION)?);
     let (own_batches, peer_batches, applied, condition, wants_floor) =
         get(fields.length_prefixed_bytes()?)?;
     let floor = match fields.flag("floor")? {
         true => Some(Floor { vote: get_vote(&mut fields)?, last: get_log_id_opt(&mut fields)? }),
         false => None,
     };
-    let history = has_history.then(|| get_history_report(&mut fields)).transpose()?;
+    let history = get_history_report(&mut fields)?;
     fields.ensure_fully_read()?;
     Ok(Progress { own_batches, peer_batches, applied, condition, wants_floor, floor, history })
 }
@@ -369,16 +372,14 @@ fn put_history_report(out: &mut Vec<u8>, report: &HistoryReport) {
     if let Some(HistoryEnd { id, hash, leadership }) = end {
         put_log_id(out, &id);
         out.extend_from_slice(&hash.0);
-        out.push(u8::from(leadership.is_some()));
-        leadership.inspect(|start| put_leadership_start(out, start));
+        put_leadership(out, leadership);
     }
 }
 
 fn get_history_report(fields: &mut FieldReader<'_>) -> Result<HistoryReport, RaftCodecError> {
     let get_end = |fields: &mut FieldReader<'_>| {
         let (id, hash) = (get_log_id(fields)?, Hash(fields.hash()?));
-        let leadership = fields.flag("leadership")?.then(|| get_leadership_start(fields));
-        Ok::<_, RaftCodecError>(HistoryEnd { id, hash, leadership: leadership.transpose()? })
+        Ok::<_, RaftCodecError>(HistoryEnd { id, hash, leadership: get_leadership(fields)? })
     };
     Ok(HistoryReport {
         differs: fields.flag("differs")?,

@@ -1,7 +1,6 @@
 //! Encoding of snapshots, and of the applied state that the state store keeps next to the records.
 //!
-//! A snapshot is one frame: the applied state, then every state machine record in order. Version 2 of both frames
-//! adds the [`Lineage`] to the applied state, and is written once the cluster version allows it.
+//! A snapshot is one frame: the applied state, then every state machine record in order.
 
 use super::frame::{self, FieldReader, FrameKind, RaftCodecError, put_length_prefixed};
 use super::log::{get_log_id, put_log_id};
@@ -10,7 +9,6 @@ use super::rpc::{get_meta, put_meta};
 use crate::lineage::{HistoryEnd, LEADERSHIPS_KEPT, LeadershipStart, Lineage};
 use crate::types::SnapshotMeta;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::types::feature::LINEAGE_SINCE;
 use cryptorun_core::types::position::Hash;
 
 /// The state machine's position in the log, with everything needed to resume applying from there.
@@ -41,23 +39,14 @@ impl AppliedState {
     }
 }
 
-/// Returns whether to store the lineage, which older programs cannot read.
-fn stores_lineage(machine: &Machine, state: &AppliedState) -> bool {
-    machine.has_cluster_version(LINEAGE_SINCE) && !state.lineage.0.is_empty()
-}
+const VERSION: u16 = 3;
 
-fn put_applied_state(
-    out: &mut Vec<u8>,
-    state: &AppliedState,
-    with_lineage: bool,
-) -> Result<(), RaftCodecError> {
+fn put_applied_state(out: &mut Vec<u8>, state: &AppliedState) -> Result<(), RaftCodecError> {
+    const { assert!(LEADERSHIPS_KEPT <= u8::MAX as usize) };
     put_meta(out, &state.meta)?;
     out.extend_from_slice(&state.hash.0);
-    if with_lineage {
-        const { assert!(LEADERSHIPS_KEPT <= u8::MAX as usize) };
-        out.push(state.lineage.0.len() as u8);
-        state.lineage.0.iter().for_each(|start| put_leadership_start(out, start));
-    }
+    out.push(state.lineage.0.len() as u8);
+    state.lineage.0.iter().for_each(|start| put_leadership_start(out, start));
     Ok(())
 }
 
@@ -66,10 +55,9 @@ fn get_applied_state(
     bytes: &[u8],
     kind: FrameKind,
 ) -> Result<(AppliedState, FieldReader<'_>), RaftCodecError> {
-    let (body, has_lineage) = frame::open_extensible(bytes, kind)?;
-    let mut fields = FieldReader(body);
+    let mut fields = FieldReader(frame::open(bytes, kind, VERSION)?);
     let (meta, hash) = (get_meta(&mut fields)?, Hash(fields.hash()?));
-    let count = if has_lineage { fields.u8()? } else { 0 };
+    let count = fields.u8()?;
     let starts = (0..count).map(|_| get_leadership_start(&mut fields)).collect::<Result<_, _>>()?;
     Ok((AppliedState { meta, hash, lineage: Lineage(starts) }, fields))
 }
@@ -86,13 +74,8 @@ pub(super) fn get_leadership_start(
     Ok(LeadershipStart { first, fingerprint: (fingerprint != 0).then_some(fingerprint) })
 }
 
-pub(crate) fn encode_applied_state(
-    machine: &Machine,
-    state: &AppliedState,
-) -> Result<Vec<u8>, RaftCodecError> {
-    let with_lineage = stores_lineage(machine, state);
-    let version = frame::extensible_version(with_lineage);
-    frame::frame(FrameKind::StoreMeta, version, |out| put_applied_state(out, state, with_lineage))
+pub(crate) fn encode_applied_state(state: &AppliedState) -> Result<Vec<u8>, RaftCodecError> {
+    frame::frame(FrameKind::StoreMeta, VERSION, |out| put_applied_state(out, state))
 }
 
 pub(crate) fn decode_applied_state(bytes: &[u8]) -> Result<AppliedState, RaftCodecError> {
@@ -102,9 +85,8 @@ pub(crate) fn decode_applied_state(bytes: &[u8]) -> Result<AppliedState, RaftCod
 }
 
 pub(crate) fn encode(machine: &Machine, at: &AppliedState) -> Result<Vec<u8>, RaftCodecError> {
-    let with_lineage = stores_lineage(machine, at);
-    frame::frame(FrameKind::Snapshot, frame::extensible_version(with_lineage), |out| {
-        put_applied_state(out, at, with_lineage)?;
+    frame::frame(FrameKind::Snapshot, VERSION, |out| {
+        put_applied_state(out, at)?;
         for key in machine.keys() {
             if let Some(body) = machine.record(&key) {
                 put_length_prefixed(out, &record::encode(body)?)?;

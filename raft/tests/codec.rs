@@ -13,7 +13,6 @@ use super::rpc::{self, Chunk, ChunkReply, ReadFrom};
 use super::snapshot::AppliedState;
 use super::*;
 use crate::disk_id::DiskId;
-use crate::error::Outdated;
 use crate::lineage::{LeadershipStart, Lineage};
 use crate::types::{
     EntryPayload, LeaderId, LogEntry, LogId, Member, Membership, Payload, SnapshotMeta,
@@ -34,11 +33,7 @@ use std::path::PathBuf;
 /// Decodes bytes, and returns the value as text together with its re-encoded bytes.
 type RoundTripFn = fn(&[u8]) -> Result<(String, Vec<u8>), RaftCodecError>;
 
-fn check_golden_file(
-    file: &str,
-    samples: Vec<(String, Vec<u8>)>,
-    check: RoundTripFn,
-) -> BTreeSet<String> {
+fn check_golden_file(file: &str, samples: Vec<(String, Vec<u8>)>, check: RoundTripFn) {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(file);
     if std::env::var("CRYPTORUN_GOLDEN").as_deref() == Ok("write") {
         std::fs::write(&path, updated_golden_text(&path, &samples, check)).expect("writes");
@@ -55,7 +50,6 @@ fn check_golden_file(
     for (name, bytes) in samples {
         assert!(names.contains(&name), "{file} has no line for {name}: {}", hex(&bytes));
     }
-    names
 }
 
 /// Returns the golden file's lines with their values reformatted, followed by the samples that it lacks.
@@ -96,114 +90,39 @@ fn unhex(text: &str) -> Vec<u8> {
 
 #[test]
 fn commands_keep_their_bytes() {
-    let named = samples::commands().into_iter().map(|command| {
-        let tagged = command::TAGS.iter().find(|(tag, _)| *tag == command::tag(&command));
-        (tagged.expect("has a tag").1, command)
-    });
     let encode = |command| command::encode(&samples::entry(command)).expect("encodes");
-    let all = named.chain(samples::restores()).chain(samples::signed_changes());
-    let samples = all.map(|(name, command)| (name.to_owned(), encode(command))).collect();
-    let names = check_golden_file("commands.v1.txt", samples, |bytes| {
+    let others = samples::restores().into_iter().chain(samples::signed_changes());
+    let named = samples::commands().into_iter().map(|it| (variant_name(&it), it));
+    let all = named.chain(others.map(|(name, it)| (name.to_owned(), it)));
+    let samples = all.map(|(name, command)| (name, encode(command))).collect();
+    check_golden_file("commands.txt", samples, |bytes| {
         let entry = command::decode(bytes)?;
         Ok((format!("{entry:?}"), command::encode(&entry)?))
     });
-    for (_, name) in command::TAGS {
-        assert!(names.contains(*name), "no golden bytes for {name}");
-    }
 }
 
-/// The golden hashes come from the released program, for each command that takes an idempotency key.
-#[test]
-fn requests_keep_their_hashes_of_cluster_version_2() {
-    for line in include_str!("golden/request_hashes.v2.txt").lines() {
-        let (name, released) = line.split_once('\t').expect("two parts");
-        let text = format!("{:?}", golden_command(name));
-        assert_eq!(hex(&Hash::of(text.as_bytes()).0), released, "a name has changed in {text}");
-    }
-}
-
-#[test]
-fn commands_are_forwarded_under_their_released_json() {
-    let json = |command: &Command| serde_json::to_string(command).expect("is JSON");
-    let lines = include_str!("golden/commands.json.txt").lines();
-    let read = |line: &str| {
-        let command: Command = serde_json::from_str(line).expect(line);
-        assert_eq!(json(&command), line);
-        command::tag(&command)
-    };
-    let known: BTreeSet<u16> = lines.map(read).collect();
-    let is_missing = |it: &Command| !is_internal(it) && !known.contains(&command::tag(it));
-    let missing: Vec<String> =
-        samples::commands().into_iter().filter(is_missing).map(|it| json(&it)).collect();
-    assert!(missing.is_empty(), "no golden lines:\n{}", missing.join("\n"));
-}
-
-/// Returns whether only the leader proposes the command, in which case it is never sent as JSON.
-fn is_internal(command: &Command) -> bool {
-    matches!(
-        command,
-        Command::NotificationResult(_)
-            | Command::OpenIncident(_)
-            | Command::CloseIncident(_)
-            | Command::RenewChanges(_)
-    )
-}
-
-#[test]
-fn both_released_spellings_of_renamed_commands_are_read() {
-    for (name, first) in [("SetNodeAddress", "SetSeat"), ("RemoveNode", "LeaveSeat")] {
-        let text = serde_json::to_string(&golden_command(name)).expect("is JSON");
-        assert!(text.contains(first), "{text}");
-        let read: Command = serde_json::from_str(&text.replace(first, name)).expect("is read");
-        assert_eq!(read, golden_command(name));
-    }
-}
-
-/// A refusal's encodings must stay stable: it is forwarded as JSON, stored in binary with its request, and hashed into
-/// the audit chain as text.
-#[test]
-fn refusals_keep_their_json_bytes_and_text() {
-    let mut kinds = BTreeSet::new();
-    for line in include_str!("golden/refusals.txt").lines() {
-        let refusal: Refusal = serde_json::from_str(line.split('\t').next().unwrap()).expect(line);
-        let (json, mut bytes) = (serde_json::to_string(&refusal).expect("is JSON"), Vec::new());
-        cryptorun_core::types::codec::put(&mut bytes, &refusal).expect("encodes");
-        assert_eq!(format!("{json}\t{}\t{}\t{refusal}", hex(&bytes), refusal.kind()), line);
-        kinds.insert(bytes[0]);
-    }
-    // The first byte is the variant's number. The first unused number must fail to decode.
-    let count = u8::try_from(kinds.len()).expect("few");
-    assert!(kinds.into_iter().eq(0..count));
-    let next =
-        cryptorun_core::types::codec::get::<Refusal>(&[count, 0, 0, 0]).expect_err("is no variant");
-    assert!(next.to_string().contains("variant"), "a refusal has no line: {next}");
-}
-
-fn golden_command(name: &str) -> Command {
-    let mut lines = include_str!("golden/commands.v1.txt").lines();
-    let line = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix('\t'));
-    let (bytes, _) = line.and_then(|line| line.split_once('\t')).expect("has golden bytes");
-    command::decode(&unhex(bytes)).expect("decodes").command
+fn variant_name(value: &impl std::fmt::Debug) -> String {
+    format!("{value:?}").chars().take_while(char::is_ascii_alphanumeric).collect()
 }
 
 #[test]
 fn records_keep_their_bytes() {
-    let mut samples: Vec<(String, Vec<u8>)> = Vec::new();
-    for record in samples::records() {
-        let bytes = record::encode(&record).expect("encodes");
-        let tag = bytes[frame::HEADER_BYTES];
-        let name = record::TAGS.iter().find(|(known, _)| *known == tag).expect("has a tag").1;
-        if !samples.iter().any(|(known, _)| known == name) {
-            samples.push((name.to_owned(), bytes));
-        }
-    }
-    let names = check_golden_file("records.v1.txt", samples, |bytes| {
+    let encode = |it| (variant_name(&it), record::encode(&it).expect("encodes"));
+    let samples: BTreeMap<_, _> = samples::records().into_iter().map(encode).collect();
+    check_golden_file("records.txt", samples.into_iter().collect(), |bytes| {
         let record = record::decode(bytes)?;
         Ok((format!("{record:?}"), record::encode(&record)?))
     });
-    for (_, name) in record::TAGS {
-        assert!(names.contains(*name), "no golden bytes for {name}");
-    }
+}
+
+/// The bytes are those of the releases up to 0.5.0.
+#[test]
+fn released_records_are_converted() {
+    check_golden_file("records.released.txt", Vec::new(), |bytes| {
+        let record = crate::migrate::decode_record(bytes).expect("is converted");
+        assert_eq!(record::decode(&record::encode(&record)?)?, record);
+        Ok((format!("{record:?}"), bytes.to_vec()))
+    });
 }
 
 fn id(term: u64, index: u64) -> LogId {
@@ -256,6 +175,7 @@ fn meta() -> SnapshotMeta {
 #[test]
 fn log_records_keep_their_bytes() {
     let records = [
+        ("version", LogRecord::Version(7)),
         ("vote", LogRecord::Vote(Vote::new_committed(4, 2))),
         ("append", LogRecord::Append(entries())),
         ("truncate", LogRecord::Truncate(None)),
@@ -271,7 +191,7 @@ fn log_records_keep_their_bytes() {
     };
     let samples =
         records.map(|(name, record)| (name.to_owned(), encode(&record).expect("encodes")));
-    check_golden_file("log.v1.txt", samples.into(), |bytes| {
+    check_golden_file("log.txt", samples.into(), |bytes| {
         let record = log::decode_record(bytes)?;
         let mut out = Vec::new();
         log::put_record(&mut out, &record)?;
@@ -326,7 +246,7 @@ fn round_trip_message(bytes: &[u8]) -> Result<(String, Vec<u8>), RaftCodecError>
         describe_and_reencode(rpc::decode_progress(bytes)?, rpc::encode_progress)
     } else if is(FrameKind::StoreMeta) {
         describe_and_reencode(snapshot::decode_applied_state(bytes)?, |state| {
-            snapshot::encode_applied_state(&machine_with_lineage(), state)
+            snapshot::encode_applied_state(state)
         })
     } else if is(FrameKind::Snapshot) {
         describe_and_reencode(snapshot::decode(bytes)?, |(at, machine)| {
@@ -339,18 +259,6 @@ fn round_trip_message(bytes: &[u8]) -> Result<(String, Vec<u8>), RaftCodecError>
     }
 }
 
-/// Returns a state machine of the first cluster version that stores the lineage.
-fn machine_with_lineage() -> Machine {
-    let (mut machine, version) =
-        (Machine::default(), cryptorun_core::types::feature::LINEAGE_SINCE);
-    for record in samples::records() {
-        if let Record::Cluster(cluster) = record {
-            machine.load(Record::Cluster(Cluster { version, ..cluster }));
-        }
-    }
-    machine
-}
-
 #[test]
 fn messages_and_snapshots_keep_their_bytes() {
     let vote = Vote::new_committed(4, 2);
@@ -358,13 +266,13 @@ fn messages_and_snapshots_keep_their_bytes() {
     let starts = [(id(2, 0), Some(77)), (id(3, 9), None)];
     let starts = starts.map(|(first, fingerprint)| LeadershipStart { first, fingerprint });
     let with_lineage = AppliedState { lineage: Lineage(starts.into()), ..applied_state.clone() };
-    let history = Some(rpc::HistoryReport {
+    let history = rpc::HistoryReport {
         end: with_lineage.end(),
         differs: true,
         is_first: false,
         is_outvoted: true,
         has_quorum: false,
-    });
+    };
     let read_from = |leadership| ReadFrom { index: 9, term: 4, leadership };
     let conflict = |hint| Err(AppendError::Conflict { log_id: id(3, 9), hint });
     let mut machine = Machine::default();
@@ -385,7 +293,7 @@ fn messages_and_snapshots_keep_their_bytes() {
         condition: Some(cryptorun_core::model::node_condition::NodeCondition::Behind),
         wants_floor: true,
         floor: Some(rpc::Floor { vote, last: Some(id(3, 9)) }),
-        history: None,
+        history,
     };
     let chunk = Chunk { vote, meta: meta(), total: 10, offset: 4, bytes: b"piece".to_vec() };
     let changed = TransferLeaderError::VoteChanged { expected: vote, actual: Vote::new(5, 1) };
@@ -402,8 +310,7 @@ fn messages_and_snapshots_keep_their_bytes() {
         ("appended higher", rpc::encode_append_reply(&Err(AppendError::HigherVote(vote)))),
         ("ask vote", rpc::encode_vote_request(&ask)),
         ("voted", rpc::encode_vote_reply(&voted)),
-        ("progress", rpc::encode_progress(&progress)),
-        ("progress with history", rpc::encode_progress(&rpc::Progress { history, ..progress })),
+        ("progress with history", rpc::encode_progress(&progress)),
         ("chunk", rpc::encode_chunk(&chunk)),
         ("taken next", rpc::encode_chunk_reply(&ChunkReply::Next(9))),
         ("taken done", rpc::encode_chunk_reply(&ChunkReply::Done(vote))),
@@ -417,22 +324,17 @@ fn messages_and_snapshots_keep_their_bytes() {
         ("audit fetch", rpc::encode_audit_fetch(5, 100)),
         ("audit bodies", rpc::encode_audit_entries(&audited)),
         ("forward", rpc::encode_opaque(FrameKind::Forward, b"opaque")),
-        ("standing", snapshot::encode_applied_state(&machine, &applied_state)),
-        (
-            "standing with lineage",
-            snapshot::encode_applied_state(&machine_with_lineage(), &with_lineage),
-        ),
-        ("snapshot with lineage", snapshot::encode(&machine_with_lineage(), &with_lineage)),
-        ("snapshot", snapshot::encode(&machine, &applied_state)),
+        ("standing", snapshot::encode_applied_state(&with_lineage)),
+        ("snapshot", snapshot::encode(&machine, &with_lineage)),
     ];
     let samples = samples.map(|(name, bytes)| (name.to_owned(), bytes.expect("encodes")));
-    check_golden_file("messages.v1.txt", samples.into(), round_trip_message);
+    check_golden_file("messages.txt", samples.into(), round_trip_message);
 }
 
 /// Runs every decoder on the bytes.
 fn decode_everything(bytes: &[u8]) {
     drop(command::decode(bytes));
-    drop(record::decode(bytes));
+    drop(crate::migrate::decode_record(bytes));
     drop(log::decode_record(bytes));
     drop(round_trip_message(bytes));
     drop(snapshot::decode(bytes));
@@ -471,9 +373,9 @@ proptest! {
 
     #[test]
     fn arbitrary_bodies_in_good_frames_never_panic(
-        kind in 0..KINDS.len(), body in prop::collection::vec(any::<u8>(), 0..300),
+        kind in 0..KINDS.len(), version in 1..=3u16, body in prop::collection::vec(any::<u8>(), 0..300),
     ) {
-        let bytes = frame::wrap(KINDS[kind], 1, &body).expect("encodes");
+        let bytes = frame::wrap(KINDS[kind], version, &body).expect("encodes");
         decode_everything(&bytes);
     }
 
@@ -485,7 +387,7 @@ proptest! {
         let mut body = good[frame::HEADER_BYTES..].to_vec();
         let at = at.index(body.len());
         body[at] = byte;
-        let bytes = frame::wrap(FrameKind::Command, 1, &body).expect("encodes");
+        let bytes = frame::wrap(FrameKind::Command, command::VERSION, &body).expect("encodes");
         decode_everything(&bytes);
     }
 }
@@ -503,52 +405,4 @@ fn record_keys_are_unique_and_numbers_sort_as_numbers() {
     let key = |number| record::encode_key(&RecordKey::Audit(number)).expect("encodes");
     assert!(key(9) < key(10) && key(255) < key(256));
     assert_ne!(key(9), record::encode_key(&RecordKey::Review(9)).expect("encodes"));
-}
-
-#[test]
-fn outdated_program_reports_what_to_install() {
-    let at = |version| {
-        let mut machine = Machine::default();
-        for record in samples::records() {
-            machine.load(match record {
-                Record::Cluster(cluster) => Record::Cluster(Cluster { version, ..cluster }),
-                other => other,
-            });
-        }
-        Outdated::check(&machine)
-    };
-    assert_eq!(at(CLUSTER_VERSION), Ok(()));
-    let left = at(CLUSTER_VERSION + 1).unwrap_err();
-    assert_eq!((left.cluster, left.highest_supported), (CLUSTER_VERSION + 1, CLUSTER_VERSION));
-    assert!(left.to_string().contains("install the newer program"));
-    assert_eq!(Outdated::check(&Machine::default()), Ok(()), "not initialized yet");
-}
-
-#[test]
-fn unsupported_version_upgrade_is_detected_before_it_is_applied() {
-    let change = |to| RuleDiff::ClusterVersion { from: to - 1, to };
-    let ask = |to| {
-        let command = Command::ProposeRules(ProposeRules { change: change(to), reason: None });
-        Outdated::check_entry(&Machine::default(), &command)
-    };
-    // The proposed change is already in the state machine, and only its approval is in the log.
-    let agree = |to, state| {
-        let mut machine = Machine::default();
-        let rule = samples::rule();
-        let id = rule.id;
-        machine.load(Record::Rule(RuleChange { change: change(to), state, ..rule }));
-        let approve = ApproveRules { rule: id, reason: None, certificate: None };
-        Outdated::check_entry(&machine, &Command::ApproveRules(approve))
-    };
-    for raise in [&ask as &dyn Fn(u32) -> _, &|to| agree(to, RuleState::Waiting)] {
-        assert_eq!(raise(CLUSTER_VERSION), Ok(()));
-        assert_eq!(raise(CLUSTER_VERSION + 1).unwrap_err().cluster, CLUSTER_VERSION + 1);
-    }
-    let ended = RuleState::Ended(rules::RuleOutcome::Expired);
-    assert_eq!(
-        agree(CLUSTER_VERSION + 1, ended),
-        Ok(()),
-        "approving an expired change has no effect"
-    );
-    assert_eq!(Outdated::check_entry(&Machine::default(), &Command::Tick), Ok(()));
 }

@@ -2,6 +2,8 @@
 
 #[path = "sick_nodes.rs"]
 mod sick_nodes;
+#[path = "migrate.rs"]
+mod upgrades;
 
 use super::*;
 use crate::settings::IoMode;
@@ -9,9 +11,7 @@ use crate::state_store::MemoryStore;
 use crate::types::{EntryPayload, LeaderId, LogEntry, Vote};
 use crate::{Committed, Proposal, ProposeError};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::model::command::{
-    Command, Found, OpenSession, Outcome, PauseScope, SetClusterVersion,
-};
+use cryptorun_core::model::command::{Command, Initialize, OpenSession, Outcome, PauseScope};
 use cryptorun_core::model::config::{ClusterConfig, ClusterId, Limits};
 use cryptorun_core::model::notify::Notify;
 use cryptorun_core::model::record::RequestKey;
@@ -220,7 +220,7 @@ fn initialize_command(profile: Profile, users: BTreeMap<OperatorId, Person>) -> 
         detection: Default::default(),
         retention: Default::default(),
     };
-    Command::Found(Found { id: ClusterId(7), config })
+    Command::Initialize(Initialize { id: ClusterId(7), config, key: None })
 }
 
 fn open_session(number: u64) -> Command {
@@ -255,24 +255,6 @@ async fn committed_command_is_readable_on_every_node() {
     cluster.wait_until_caught_up().await;
     let hashes: BTreeSet<_> = cluster.nodes.values().map(|(node, _)| node.state_hash()).collect();
     assert_eq!(hashes.len(), 1);
-}
-
-#[tokio::test(start_paused = true)]
-async fn raised_version_is_stored_before_the_response() {
-    let mut cluster = Cluster::of_three().await;
-    let stores: BTreeMap<_, _> = (1..=3).map(|id| (id, MemoryStore::default())).collect();
-    for (id, store) in &stores {
-        let disk = cluster.crash(*id);
-        cluster.start_with_store(*id, disk, store.clone()).await;
-    }
-    cluster.initialize().await;
-    let leader = cluster.leader().await;
-    let version = SetClusterVersion { version: 2 };
-    let raise = Proposal::new(Actor::Person("root".into()), Command::SetClusterVersion(version));
-    let raised = cluster.node(leader).propose(raise).await.expect("commits");
-    assert_eq!(raised.answer, Ok(Outcome::Done));
-    let (_, stored) = state_store::load(&stores[&leader]).expect("reads").expect("is there");
-    assert_eq!(stored.cluster().map(|cluster| cluster.version), Some(2));
 }
 
 #[tokio::test(start_paused = true)]
@@ -712,8 +694,6 @@ async fn state_survives_a_restart_on_real_disks_and_sled() {
 /// Returns a cluster, its leader, a follower with an earlier image of its disk, and the other follower.
 async fn cluster_with_old_disk_image() -> (Cluster, u64, (u64, SimDisk), u64) {
     let cluster = Cluster::initialized().await;
-    let version = Command::SetClusterVersion(SetClusterVersion { version: CLUSTER_VERSION });
-    cluster.propose(Actor::Person("root".into()), version).await.answer.expect("is raised");
     cluster.wait_until_caught_up().await;
     let leader = cluster.leader().await;
     let (old, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);

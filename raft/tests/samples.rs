@@ -1,15 +1,19 @@
 //! Sample values of each kind, with as many fields set as possible. New golden lines are generated from them.
 
 use cryptorun_core::machine::Machine;
+use cryptorun_core::model::approvals::Approval;
 use cryptorun_core::model::audit::{AuditHead, Mark};
 use cryptorun_core::model::break_glass::BrokenGlass;
+use cryptorun_core::model::checks::Check;
+use cryptorun_core::model::checks::CheckResult;
 use cryptorun_core::model::command::signing::{
-    DeliverCertificate, InitializeSigned, OfferKey, OfferRoster, OfferWorkerKey, Revoke, Sign,
+    DeliverCertificate, OfferKey, OfferRoster, OfferWorkerKey, Revoke, Sign,
 };
 use cryptorun_core::model::command::*;
 use cryptorun_core::model::config::{Cluster, ClusterConfig, ClusterId, Limits, RegionConfig};
 use cryptorun_core::model::data_act::DataPermit;
 use cryptorun_core::model::decision::Verdict;
+use cryptorun_core::model::diagnosis::IncidentCause;
 use cryptorun_core::model::drain::{Drain, Stage};
 use cryptorun_core::model::drill::{
     Drill, DrillEvent, DrillMove, DrillPlan, DrillReport, DrillResult, RecordDrill,
@@ -25,7 +29,7 @@ use cryptorun_core::model::notify::{
 };
 use cryptorun_core::model::plan::{Plan, Step};
 use cryptorun_core::model::promotion::{
-    Approval, BoundFacts, Kind, Measured, Promotion, PromotionId, State, StepRecord, StepState,
+    BoundFacts, Kind, Measured, Promotion, PromotionId, State, StepRecord, StepState,
 };
 use cryptorun_core::model::reconcile::{End, Fates, Order, Reconciliation};
 use cryptorun_core::model::record::{Clock, Record, RecordRef, RequestKey, Review};
@@ -139,7 +143,7 @@ fn worker_report() -> WorkerReport {
         rows: 99,
         sealed: Some(Sealed { token: token(), end: position() }),
         barrier: Some(position()),
-        checks: BTreeMap::from([("C1".to_owned(), Verdict::Inconclusive)]),
+        results: [(Check::Digest, CheckResult::Inconclusive("no peer".to_owned()))].into(),
         first_visible: Some(WallTime(5)),
         ..ScopeReport::default()
     };
@@ -172,11 +176,7 @@ pub fn commands() -> Vec<Command> {
     let promotion = PromotionId(9);
     let why = || "because".to_owned();
     vec![
-        Command::Found(Found { id: ClusterId(0xC0FFEE), config: config() }),
-        Command::Initialize(Initialize {
-            cluster: Found { id: ClusterId(0xC0FFEE), config: config() },
-            version: 4,
-        }),
+        Command::Initialize(Initialize { id: ClusterId(0xC0FFEE), config: config(), key: None }),
         Command::OpenSession(OpenSession {
             session: session(),
             region: east(),
@@ -208,7 +208,7 @@ pub fn commands() -> Vec<Command> {
             scope: warm_scope(),
             from: Some(east()),
             to: west(),
-            reason: Some(why()),
+            reason: Some(why().into()),
             plan: Some(Hash([7; 32])),
         }),
         Command::Approve(Approve {
@@ -223,17 +223,25 @@ pub fn commands() -> Vec<Command> {
             promotion,
             step: Step::Seal,
             attempt: 2,
-            done: Done::Sealed { ends: vec![(east(), position())], unsealed: vec![west()] },
+            done: Done::Sealed { unsealed: vec![west()] },
         }),
-        Command::StepFailed(StepFailed { promotion, step: Step::Drain, attempt: 1, why: why() }),
-        Command::Rollback(Rollback { scope: warm_scope(), promotion: Some(promotion), why: why() }),
+        Command::StepFailed(StepFailed {
+            promotion,
+            step: Step::Drain,
+            attempt: 1,
+            why: why().into(),
+        }),
+        Command::Rollback(Rollback {
+            scope: warm_scope(),
+            promotion: Some(promotion),
+            why: why().into(),
+        }),
         Command::Report(Report { region: east(), report: region_report() }),
         Command::SetLink(SetLink { region: east(), link: Link::Isolated { since: LogTime(77) } }),
         Command::Pause(PauseScope { scope: warm_scope(), reason: why(), span: Millis(90_000) }),
         Command::Unpause(Unpause { scope: warm_scope() }),
         Command::OpenReview(OpenReview { scope: warm_scope(), what: why() }),
         Command::DecideReview(DecideReview { review: 3, decision: why() }),
-        Command::SetClusterVersion(SetClusterVersion { version: 2 }),
         Command::Tick,
         Command::ProposeRules(ProposeRules {
             change: RuleDiff::ClusterVersion { from: 1, to: 2 },
@@ -294,13 +302,6 @@ pub fn commands() -> Vec<Command> {
             reason: Some(why()),
             certificate: Some("0a".to_owned()),
         }),
-        Command::InitializeSigned(InitializeSigned {
-            init: Initialize {
-                cluster: Found { id: ClusterId(0xC0FFEE), config: config() },
-                version: 5,
-            },
-            key: key(),
-        }),
         Command::OfferKey(OfferKey { key: key() }),
         Command::OfferRoster(OfferRoster { entries: vec![roster_entry()] }),
         Command::Invite(invite()),
@@ -323,7 +324,7 @@ pub fn commands() -> Vec<Command> {
         Command::RecordDrill(RecordDrill {
             scope: warm_scope(),
             due: WallTime(20),
-            event: DrillEvent::Ended { result: DrillResult::Failed, why: Some(why()) },
+            event: DrillEvent::Ended { result: DrillResult::Failed, why: Some(why().into()) },
         }),
         Command::RecordUniverse(cryptorun_core::model::command::RecordUniverse {
             session: session(),
@@ -441,7 +442,7 @@ fn revoked() -> BTreeSet<RevokedCertificate> {
     [RevokedCertificate { issuer: "c0ffee".to_owned(), serial: "0a".to_owned() }].into()
 }
 
-fn records_of_version_5() -> [Record; 11] {
+fn signing_and_market_records() -> [Record; 11] {
     let invitation = Invitation {
         invite: invite(),
         by: "ana".into(),
@@ -536,7 +537,7 @@ fn drill() -> Drill {
         ended_at: Some(WallTime(25)),
         write_pause_ms: Some(2),
         fresh_ms: Some(3),
-        failure: Some("too late".to_owned()),
+        failure: Some("too late".into()),
     };
     let report = DrillReport {
         ended: Stamp::default(),
@@ -567,7 +568,7 @@ fn drill() -> Drill {
 fn incident() -> OpenIncident {
     OpenIncident {
         subject: "us-east-1".into(),
-        cause: "region_lost".to_owned(),
+        cause: IncidentCause::RegionLost,
         headline: "lost".to_owned(),
         effect: "no candles".to_owned(),
         action: "approve".to_owned(),
@@ -604,7 +605,13 @@ fn restore(act: Act) -> Restore {
 
 fn restore_begin() -> Begin {
     Begin {
-        cluster: Cluster { id: ClusterId(0xC0FFEE), version: 1, incarnation: 0, config: config() },
+        cluster: Cluster {
+            id: ClusterId(0xC0FFEE),
+            version: 1,
+            incarnation: 0,
+            awaits_roster: false,
+            config: config(),
+        },
         clock: Clock { now: stamp_at(1234), next_promotion: 9, next_review: 4 },
         audit: audit_head(),
         marks: vec![Mark { at: LogTime(5), head: AuditHead::default() }],
@@ -639,10 +646,10 @@ pub fn rule() -> RuleChange {
         opened: stamp_at(70),
         expires: Some((LogTime(1000), WallTime(2000))),
         people_needed: 2,
-        approvals: BTreeMap::from([(
+        approvals: From::from(BTreeMap::from([(
             OperatorId::from("ben"),
             Approval { at: stamp_at(71), reason: None, certificate: None },
-        )]),
+        )])),
         state: rules::RuleState::Ended(rules::RuleOutcome::Denied {
             by: "eve".into(),
             why: "no".into(),
@@ -681,6 +688,7 @@ fn promotion() -> Promotion {
         to: west(),
         requester: Actor::Controller,
         reason: Some("gone".into()),
+        drill: None,
         opened: stamp_at(10),
         expires_log: LogTime(1_800_010),
         expires_wall: WallTime(1_735_691_400_010),
@@ -696,10 +704,10 @@ fn promotion() -> Promotion {
         plan,
         evidence: Hash([3; 32]),
         people_needed: 2,
-        approvals: BTreeMap::from([(
+        approvals: From::from(BTreeMap::from([(
             OperatorId::from("ben"),
             Approval { at: stamp_at(20), reason: None, certificate: Some("0c".to_owned()) },
-        )]),
+        )])),
         state: State::Running,
         rung: Some(stamp_at(15)),
         agreed: Some(stamp_at(30)),
@@ -708,7 +716,7 @@ fn promotion() -> Promotion {
         steps: vec![StepRecord {
             step: Step::Preflight,
             attempt: 1,
-            state: StepState::Done { note: "pass".to_owned() },
+            state: StepState::Done { note: "pass".into() },
             started: Some(stamp_at(31)),
             ended: Some(stamp_at(32)),
         }],
@@ -748,7 +756,7 @@ pub fn records() -> Vec<Record> {
     kept.push(Record::Review(Review {
         id: 4,
         scope: warm_scope(),
-        what: "2 rows".to_owned(),
+        what: "2 rows".into(),
         at: stamp_at(50),
         claimed: Some(("ben".into(), stamp_at(55))),
         decided: Some(("eve".into(), "east".to_owned(), stamp_at(60))),
@@ -807,6 +815,6 @@ pub fn records() -> Vec<Record> {
         at,
         ended: Some((End::Settled { fates, trades: 7, at: position() }, at)),
     }));
-    kept.extend(records_of_version_5());
+    kept.extend(signing_and_market_records());
     kept
 }

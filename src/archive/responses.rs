@@ -30,7 +30,7 @@ pub struct DataOrigin {
     /// Every trade of the selected sources before this time is stored, is in the venue's candles, or is known to be lost.
     #[serde(default)]
     pub proven_to: Option<WallTime>,
-    /// The worst quality within the selected sources and times. Absent in responses of workers before 0.4.0.
+    /// The worst quality within the selected sources and times.
     #[serde(default)]
     pub quality: Option<Quality>,
     /// Why the quality is not `proven`; otherwise empty.
@@ -94,7 +94,7 @@ pub struct DataCandle {
     pub complete: bool,
     /// Grows when late trades change the candle.
     pub revision: u32,
-    /// Whether the candle is proven to include every trade. Absent in responses of workers before 0.4.0.
+    /// Whether the candle is proven to include every trade.
     #[serde(default)]
     pub quality: Option<Quality>,
     /// Why the quality is not `proven`; otherwise empty.
@@ -181,7 +181,7 @@ pub struct FactorRow {
     pub relative_volume: Option<f64>,
     /// Whether the factors are based on complete data (`quality` is `proven`) and the pair is currently traded.
     pub complete: bool,
-    /// The worst quality of the inputs, and `unknown` if `as_of` is old. Absent in responses of workers before 0.4.0.
+    /// The worst quality of the inputs, and `unknown` if `as_of` is old.
     #[serde(default)]
     pub quality: Option<Quality>,
     /// Why factors are null or not proven, such as `not recorded: return_24h, rsi`. Parts are separated by `; `.
@@ -242,7 +242,7 @@ pub struct FactorRow {
     /// served then.
     #[serde(default)]
     pub revised: bool,
-    /// The requested time, or for the latest factors the time of the response. Absent in responses of workers before 0.5.0.
+    /// The requested time, or for the latest factors the time of the response.
     #[serde(default, with = "rfc3339::optional")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>, format = DateTime))]
     pub time: Option<WallTime>,
@@ -298,7 +298,13 @@ impl FactorQualities {
 }
 
 impl FactorRow {
-    /// Returns whether the row is ranked. Workers before 0.5.0 rank every row.
+    /// Returns the parts of `reason`: the name of each reason, with the factors that it concerns.
+    pub fn doubts(&self) -> impl Iterator<Item = (&str, Vec<&str>)> + Clone {
+        let parts = self.reason.split("; ").filter_map(|part| part.split_once(": "));
+        parts.map(|(reason, factors)| (reason, factors.split(", ").collect()))
+    }
+
+    /// Returns whether the row is ranked.
     pub fn is_current(&self) -> bool {
         self.current != Some(false)
     }

@@ -102,10 +102,6 @@ impl Candidate {
 
     /// Starts a candidate on an injected network and clock.
     #[doc(hidden)]
-    #[cfg_attr(
-        not(feature = "internals"),
-        deprecated(since = "0.4.0", note = "internal to cryptorun")
-    )]
     pub fn start(scope: ScopeId, control: Caller, platform: &Platform) -> Self {
         let state = SessionState::new(Arc::clone(&platform.clock));
         let shared =
@@ -168,10 +164,6 @@ impl Candidate {
 
     /// Returns the session's client and state, for the simulator.
     #[doc(hidden)]
-    #[cfg_attr(
-        not(feature = "internals"),
-        deprecated(since = "0.4.0", note = "internal to cryptorun")
-    )]
     pub fn session(&self) -> (&Arc<SessionClient>, &Arc<SessionState>) {
         (&self.client, &self.shared.state)
     }

@@ -48,15 +48,9 @@
 //! # }
 //! ```
 
-#![cfg_attr(not(feature = "internals"), allow(deprecated))]
-
 pub mod api;
 pub mod lease;
 #[doc(hidden)]
-#[cfg_attr(
-    not(feature = "internals"),
-    deprecated(since = "0.4.0", note = "use `lease::Candidate`")
-)]
 pub mod session;
 pub mod watch;
 pub mod worker_roster;

@@ -43,7 +43,8 @@ impl Facts {
         let (now, tier) = (Self::of(decision, status), decision.scope.tier);
         let mut found = Vec::new();
         let mut add = |field: &str, bound, now| {
-            found.push(Difference { field: field.to_owned(), bound, now })
+            let change = format!("{field} was {bound}, and is now {now}").into();
+            found.push(Difference { field: field.to_owned(), bound, now, change })
         };
         if now.plan != self.plan {
             add("plan", self.plan.short(), now.plan.short());

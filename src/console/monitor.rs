@@ -216,9 +216,7 @@ async fn read_snapshot(
         .iter()
         .map(|id| async move { client.get(&format!("/v1/rules/{id}?consistency=stale")).await });
     let (rules, mut statements): (_, Vec<StatementStatus>) =
-        tokio::try_join!(try_join_all(rules), async {
-            unless_missing(client.get("/v1/statements?consistency=stale").await)
-        })?;
+        tokio::try_join!(try_join_all(rules), client.get("/v1/statements?consistency=stale"))?;
     // A promotion that was opened after the status was read appears with the next poll, together with its evidence.
     statements.retain(|it| match it.request {
         ProposalId::Promotion(id) => status.open.contains(&id),
@@ -242,12 +240,4 @@ async fn read_snapshot(
         statements,
         roster,
     })
-}
-
-/// Treats the response of a node that is too old to have a route as an empty result.
-fn unless_missing<T: Default>(response: Result<T, Failure>) -> Result<T, Failure> {
-    match response {
-        Err(Failure::Refused(problem)) if problem.status == 404 => Ok(T::default()),
-        other => other,
-    }
 }

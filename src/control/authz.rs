@@ -5,7 +5,6 @@ use crate::problem::{ApiResult, RequestFailure};
 use crate::routes::{Route, route};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::renewal::RenewChanges;
-use cryptorun_core::model::command::signing::InitializeSigned;
 use cryptorun_core::model::command::{
     AuditDataAct, Command, CompareTrades, EndSession, Handover, Initialize, RecordUniverse,
     Release, Renew,
@@ -22,8 +21,7 @@ use cryptorun_core::types::region::RegionName;
 /// Returns whether a command may reach the leader through another node.
 pub fn is_forwardable(command: &Command) -> bool {
     match command {
-        Command::Found(_)
-        | Command::Initialize(_)
+        Command::Initialize(_)
         | Command::OpenSession(_)
         | Command::Renew(_)
         | Command::RenewChanges(_)
@@ -37,7 +35,6 @@ pub fn is_forwardable(command: &Command) -> bool {
         | Command::Unpause(_)
         | Command::OpenReview(_)
         | Command::DecideReview(_)
-        | Command::SetClusterVersion(_)
         | Command::ProposeRules(_)
         | Command::CancelRules(_)
         | Command::Restore(_)
@@ -50,7 +47,6 @@ pub fn is_forwardable(command: &Command) -> bool {
         | Command::CompareTrades(_)
         | Command::AuditDataAct(_)
         | Command::RecordUniverse(_)
-        | Command::InitializeSigned(_)
         | Command::OfferKey(_)
         | Command::OfferRoster(_)
         | Command::OfferWorkerKey(_)
@@ -111,11 +107,7 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> ApiResu
         | Command::CompareTrades(CompareTrades { session, .. }) => {
             check_session_owner(machine, actor, session, None)
         }
-        Command::Found(c)
-        | Command::Initialize(Initialize { cluster: c, .. })
-        | Command::InitializeSigned(InitializeSigned {
-            init: Initialize { cluster: c, .. }, ..
-        }) => match actor {
+        Command::Initialize(c) => match actor {
             Actor::Person(id)
                 if c.config.people.get(id).is_some_and(|p| p.has_global_role(Role::Admin)) =>
             {
@@ -155,6 +147,7 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> ApiResu
         // The required role depends on the kind of rule change, and some kinds have their own HTTP route.
         Command::ProposeRules(c) => match actor {
             Actor::Person(who) if machine.may_propose(who, &c.change).is_ok() => Ok(()),
+            Actor::Controller => Ok(()),
             _ => check_user_has_global_role(machine, actor, c.change.proposer_role()),
         },
         Command::Sign(c) => check_statement_access(machine, actor, c.request),
@@ -177,9 +170,7 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> ApiResu
         Command::DenyRules(_) => needs(const { route("post", "/v1/rules/{id}/deny") }),
         Command::CancelRules(_) => needs(const { route("post", "/v1/rules/{id}/cancel") }),
         Command::RestoreRegion(_) => needs(const { route("delete", "/v1/regions/{region}/drain") }),
-        Command::SetNodeAddress(_) | Command::SetClusterVersion(_) => {
-            needs(const { route("post", "/v1/cluster/members") })
-        }
+        Command::SetNodeAddress(_) => needs(const { route("post", "/v1/cluster/members") }),
         Command::RemoveNode(_) => needs(const { route("delete", "/v1/cluster/members/{node}") }),
         Command::PreferLeader(_) => needs(const { route("post", "/v1/cluster/preference") }),
         // The state machine checks the caller against the user table in the backup.

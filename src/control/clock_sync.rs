@@ -67,7 +67,7 @@ mod tests {
             lasting: Millis::secs(9),
             confirmed,
             doubt: None,
-            evidence: vec!["3000 ms off".to_owned()],
+            evidence: vec!["3000 ms off".into()],
         };
         let own = RegionName::from("here");
         let mut found = vec![

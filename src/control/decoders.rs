@@ -2,6 +2,7 @@
 
 use crate::peer_rpc::{PeerReply, PeerRequest};
 use crate::settings::{read_cluster_text, read_node_text, read_sources_text};
+use cryptorun_core::types::codec::get_named;
 use cryptorun_platform::decoders::Decoder;
 
 pub const ALL: &[(&str, Decoder)] = &[
@@ -16,9 +17,8 @@ pub const ALL: &[(&str, Decoder)] = &[
 ];
 
 fn decode_peer_message(bytes: &[u8]) {
-    let _ = serde_json::from_slice::<PeerRequest>(bytes);
-    let _ = PeerRequest::decode(bytes);
-    let _ = serde_json::from_slice::<PeerReply>(bytes);
+    let _ = get_named::<PeerRequest>(bytes);
+    let _ = get_named::<PeerReply>(bytes);
 }
 
 fn decode_as_text(bytes: &[u8], read: fn(&str)) {

@@ -10,6 +10,7 @@ use crate::log::{ReplicatedLog, read_machine};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::diagnose::region_lost;
 use cryptorun_core::model::command::Command;
+use cryptorun_core::model::diagnosis::IncidentCause;
 use cryptorun_core::model::promotion::Kind;
 use cryptorun_core::model::scope::{Phase, Scope, ScopeId, Tier};
 use cryptorun_core::types::time::{LogTime, Millis};
@@ -86,7 +87,7 @@ impl<'a> GracePeriod<'a> {
                     request.scope.tier == Tier::Hot && request.kind == Kind::Switchover
                         || self.may_return(machine, &request.scope)
                 }
-                Command::OpenIncident(incident) if incident.cause == "holder_lost" => {
+                Command::OpenIncident(incident) if incident.cause == IncidentCause::HolderLost => {
                     incident.scopes.iter().any(|scope| self.may_return(machine, scope))
                 }
                 _ => false,

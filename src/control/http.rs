@@ -32,7 +32,6 @@ use axum::extract::{Request, State};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use cryptorun_core::model::users::Role;
-use cryptorun_core::types::feature::HEALTH_ROLE_SINCE;
 use cryptorun_platform::net::Peer;
 use extract::ApiCall;
 use json::{Json, JsonResult};
@@ -90,15 +89,15 @@ async fn guard_health(State(web): State<HttpState>, request: Request, next: Next
         let caller = Caller::of(peer)?;
         web.service.read_machine(|machine, _| {
             caller.require_admitted(machine)?;
-            match machine.has_cluster_version(HEALTH_ROLE_SINCE) {
-                true => check(
+            match machine.cluster() {
+                Some(_) => check(
                     &caller.actor,
                     machine,
                     Permission::RoleOrWorker(Role::Reader),
                     None,
                     None,
                 ),
-                false => Ok(()),
+                None => Ok(()),
             }
         })
     };

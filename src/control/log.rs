@@ -97,6 +97,11 @@ pub trait ReplicatedLog: Send + Sync + 'static {
     fn quorum_lost_for(&self) -> Option<Millis>;
     /// Returns whether this node's disk holds no log at all.
     fn is_empty(&self) -> bool;
+    /// Returns whether this node has an earlier release's state that the cluster has not taken over yet.
+    fn is_upgrading(&self) -> bool {
+        false
+    }
+
     fn voters(&self) -> Voters;
     /// Returns the Raft members known to this node.
     fn members(&self) -> Vec<MemberView>;

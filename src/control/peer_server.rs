@@ -14,6 +14,7 @@ use crate::service::every_node::deliver_here;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_core::model::users::Actor;
+use cryptorun_core::types::codec::get_named;
 
 /// The reason why a forwarded command was rejected, used as a metric label.
 #[derive(Clone, Copy, Debug)]
@@ -44,7 +45,7 @@ pub struct NodeRequestHandler(pub Service);
 #[async_trait]
 impl ForwardHandler for NodeRequestHandler {
     async fn handle(&self, from: u64, body: Bytes) -> Bytes {
-        let reply = match PeerRequest::decode(&body) {
+        let reply = match get_named(&body) {
             Ok(message) => self.respond(from, message).await,
             Err(error) => refusal(error.to_string()),
         };

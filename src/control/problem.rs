@@ -15,11 +15,14 @@ pub const PROBLEM_BASE: &str = "https://cryptorun.dev/problems/";
 
 pub type ApiResult<T> = Result<T, RequestFailure>;
 
+pub(crate) const UPGRADING: &str =
+    "upgraded, and waiting until a majority of the nodes runs this release";
+
 /// The reason why an API request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestFailure {
     /// The state machine refused the command.
-    #[error("{}", .0.explanation())]
+    #[error("{0}")]
     Refused(Refusal),
     /// The caller lacks a role, so the command was not proposed.
     #[error("{}", missing_role_refusal(who, *role))]
@@ -131,6 +134,11 @@ impl RequestFailure {
         let why = "the cluster is not initialized, or this node has not joined it yet; \
                    unless it is being restored from a backup, create one with: cryptorun cluster init";
         Self::not_ready(why)
+    }
+
+    /// The node has converted an earlier release's state, and the cluster has not taken one over yet.
+    pub fn upgrading() -> Self {
+        Self::not_ready(UPGRADING)
     }
 
     pub fn bad_request(reason: impl Display) -> Self {
@@ -315,12 +323,8 @@ fn refusal_status(refusal: &Refusal) -> u16 {
         | Refusal::Void { .. }
         | Refusal::PlanChanged { .. }
         | Refusal::SamePerson { .. }
-        | Refusal::Paused { .. }
-        | Refusal::Budget { .. }
         | Refusal::NotAtStep { .. }
-        | Refusal::Version { .. }
         | Refusal::RuleEnded { .. }
-        | Refusal::SamePersonRule { .. }
         | Refusal::RuleWaits { .. }
         | Refusal::Restoring { .. }
         | Refusal::Quiet { .. }
@@ -335,8 +339,12 @@ mod tests {
 
     #[test]
     fn void_approval_lists_each_changed_field() {
-        let difference =
-            Difference { field: "plan".into(), bound: "4c1e".into(), now: "77aa".into() };
+        let difference = Difference {
+            field: "plan".into(),
+            bound: "4c1e".into(),
+            now: "77aa".into(),
+            change: "the plan has changed".into(),
+        };
         let error = RequestFailure::Refused(Refusal::Void {
             promotion: PromotionId(3),
             differences: vec![difference.clone()],

@@ -93,7 +93,11 @@ impl ReplicatedLog for Node {
     }
 
     fn is_empty(&self) -> bool {
-        self.metrics().last.is_none() && self.members().nodes.is_empty()
+        self.metrics().last.is_none() && self.members().nodes.is_empty() && !self.is_upgrading()
+    }
+
+    fn is_upgrading(&self) -> bool {
+        self.is_upgrading()
     }
 
     fn members(&self) -> Vec<MemberView> {

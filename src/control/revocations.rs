@@ -6,7 +6,6 @@ use cryptorun_core::model::command::Command;
 use cryptorun_core::model::command::signing::Revoke;
 use cryptorun_core::model::revocation::{REVOCATIONS_MAX, RevokedCertificate};
 use cryptorun_core::model::users::Actor;
-use cryptorun_core::types::feature::REVOCATIONS_SINCE;
 use cryptorun_platform::boxed;
 use cryptorun_platform::tls::TlsStore;
 use std::collections::BTreeSet;
@@ -61,11 +60,11 @@ async fn replicate_own(service: &Service, tls: &TlsStore) {
 /// Proposes some of the certificates that the state lacks, or waits if that is not possible now. Returns whether
 /// nothing is left to propose.
 async fn replicate_batch(service: &Service, own: &BTreeSet<RevokedCertificate>) -> bool {
-    let (missing, room, is_supported) = service.read_machine(|machine, _| {
+    let (missing, room, is_initialized) = service.read_machine(|machine, _| {
         let known = machine.revoked_certificates();
         let missing = own.difference(known).filter(|it| it.is_well_formed()).take(BATCH_MAX);
         let room = REVOCATIONS_MAX.saturating_sub(known.len());
-        (missing.cloned().collect::<Vec<_>>(), room, machine.has_cluster_version(REVOCATIONS_SINCE))
+        (missing.cloned().collect::<Vec<_>>(), room, machine.cluster().is_some())
     });
     if missing.is_empty() {
         return true;
@@ -77,7 +76,7 @@ async fn replicate_batch(service: &Service, own: &BTreeSet<RevokedCertificate>) 
         );
         return true;
     }
-    if is_supported {
+    if is_initialized {
         let command =
             Command::Revoke(Revoke { certificates: missing.into_iter().take(room).collect() });
         if let Err(error) = service.propose(Actor::Node(service.log().node()), None, command).await
@@ -174,12 +173,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn list_is_replicated_in_batches_once_the_cluster_version_allows_it() {
+    async fn list_is_replicated_in_batches() {
         let (world, ca) = (World::initialized().await, ca());
         let (first, second) = (Host::start(&world, &ca, 100), Host::start(&world, &ca, 0));
         settle().await;
-        assert!(second.tls.revoked().is_empty());
-        world.raise_version().await;
         settle().await;
         assert_eq!(second.tls.revoked(), first.tls.revoked());
         assert_eq!(audited(&world, |action| action == "revoke").len(), 2);
@@ -192,7 +189,6 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn older_list_is_audited_once_and_a_list_that_is_not_renewed_yet_is_not() {
         let (world, ca) = (World::initialized().await, ca());
-        world.raise_version().await;
         tokio::spawn(access_denials::run(world.service.clone()));
         let (first, second) = (Host::start(&world, &ca, 0), Host::start(&world, &ca, 0));
         let refusals = || audited(&world, |action| action != "revoke");

@@ -42,8 +42,6 @@ pub enum NodeStartError {
     Data { path: PathBuf, source: io::Error },
     #[error("the data folder {} is in use by another process", path.display())]
     InUse { path: PathBuf },
-    #[error("cannot open the state store in {}", path.display())]
-    Store { path: PathBuf, source: cryptorun_raft::state_store::StateStoreError },
     #[error("cannot open the Raft log")]
     Raft(#[from] cryptorun_raft::RaftStartError),
     #[error(transparent)]
@@ -177,13 +175,10 @@ async fn open(
     known_members: BTreeMap<u64, Member>,
     peers: Arc<FramedPeers>,
 ) -> Result<Arc<Node>, NodeStartError> {
-    let place = settings.data.join("machine");
-    let store = SledStore::open(&place)
-        .map_err(|source| NodeStartError::Store { path: place.clone(), source })?;
     let timing = Timing::of(settings.profile);
     let raft =
         RaftSettings::new(settings.node, cluster, PathBuf::from("raft"), timing, known_members);
-    Ok(Arc::new(Node::start(raft, platform.clone(), peers, Arc::new(store)).await?))
+    Ok(Arc::new(Node::open(raft, platform.clone(), peers).await?))
 }
 
 /// Runs the node's tasks and listeners until shutdown or a disk failure.

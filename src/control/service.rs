@@ -201,6 +201,5 @@ pub(crate) fn resolve_scope(machine: &Machine, tier: Tier, group: &str) -> ApiRe
         return Ok(named);
     }
     machine.cluster().ok_or_else(RequestFailure::no_local_state)?;
-    let known: Vec<String> = machine.scopes().keys().map(ToString::to_string).collect();
-    Err(Refusal::NoScope { scope: id, known: known.join(", ") }.into())
+    Err(Refusal::NoScope { scope: id, known: machine.scopes().keys().cloned().collect() }.into())
 }

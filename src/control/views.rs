@@ -32,6 +32,7 @@ use cryptorun_core::model::users::{OperatorId, Role, format_missing_approvers};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{Consistency, ReadAt, RegionStatus, ScopeStatus, SessionStatus, Status};
+use next_steps::{About, Action};
 
 /// Metadata about a read, from which [`read_at`] builds the response's header.
 #[derive(Clone, Debug)]
@@ -82,17 +83,17 @@ pub fn status(
     let mut todo = pending_actions(machine, &open, &diagnoses, caller);
     let universe_problems = universe::universe_problems(machine);
     if !universe_problems.is_empty() {
-        todo.push("see whether the venue refuses requests with `cryptorun hot feeds`, and compare the rule with its pairs: cryptorun hot pairs".to_owned());
+        todo.push(Action::general("see whether the venue refuses requests with `cryptorun hot feeds`, and compare the rule with its pairs: cryptorun hot pairs".to_owned()));
     }
     let mut incidents = incidents(machine, &diagnoses, local);
     for incident in &mut incidents {
         incident.steps =
-            todo.iter().filter(|line| concerns_incident(incident, line, &open)).cloned().collect();
+            todo.iter().filter(|it| it.concerns(incident)).map(|it| it.line.clone()).collect();
     }
     Status {
         at: read_at(machine, index, context),
         incidents,
-        todo,
+        todo: todo.into_iter().map(|it| it.line).collect(),
         diagnoses,
         scopes: scope_statuses((machine, index), context.wall, caller, candidate_cache),
         expiring: Vec::new(),
@@ -113,21 +114,6 @@ pub fn scope_statuses(
     scopes.map(|scope| scope_status(state, scope, wall, caller.operator(), cache)).collect()
 }
 
-/// Returns whether a line from [`pending_actions`] concerns the incident. Each line begins with its subject, such as a
-/// scope or a promotion.
-fn concerns_incident(incident: &ActiveIncident, line: &str, open: &[&Promotion]) -> bool {
-    let requests =
-        open.iter().filter(|it| it.kind != Kind::Switchover && incident.scopes.contains(&it.scope));
-    let symptoms = incident.symptoms.iter().map(|class| format!("{class}:"));
-    let scopes = incident.scopes.iter().map(|scope| format!("{scope} "));
-    let mut subjects = symptoms.chain(scopes).chain(requests.map(|it| format!("{} waits", it.id)));
-    let is_region_down =
-        matches!(incident.cause.as_str(), "region_lost" | "region_silent" | "drained");
-    let region = incident.region.as_ref().filter(|_| is_region_down);
-    subjects.any(|subject| line.starts_with(&subject))
-        || region.is_some_and(|region| line.contains(&format!(" has no standby in {region}:")))
-}
-
 /// Returns whether the node in `region` has been without a quorum for long enough to page operators.
 pub fn is_quorum_loss_pageable(machine: &Machine, region: &RegionName, lasting: Millis) -> bool {
     /// Longer than a cluster restart takes, however short the configured failure detection time is.
@@ -144,7 +130,7 @@ pub fn diagnoses(machine: &Machine, quorum_lost: Option<Millis>) -> Vec<Diagnosi
         lasting,
         confirmed: true,
         doubt: None,
-        evidence: vec!["this node cannot reach a majority of the voters".to_owned()],
+        evidence: vec!["this node cannot reach a majority of the voters".into()],
     });
     isolation.into_iter().chain(diagnose(machine)).collect()
 }
@@ -155,15 +141,15 @@ fn pending_actions(
     open: &[&Promotion],
     diagnoses: &[Diagnosis],
     caller: &Caller,
-) -> Vec<String> {
+) -> Vec<Action> {
     let mut mine = Vec::new();
     let mut others = Vec::new();
     for rule in machine.rules().values().filter(|rule| rule.is_open()) {
         let people = format_missing_approvers(rule.approvals_missing());
         let line = format!("{} waits for {people}: {}", rule.id, rule.change);
         match can_approve_rule(machine, rule, caller) {
-            true => mine.push(line),
-            false => others.push(line),
+            true => mine.push(Action::general(line)),
+            false => others.push(Action::general(line)),
         }
     }
     for promotion in open.iter().filter(|promotion| promotion.state == State::Waiting) {
@@ -172,14 +158,18 @@ fn pending_actions(
             promotion.id,
             format_missing_approvers(promotion.approvals_missing())
         );
+        let about = match promotion.kind {
+            Kind::Switchover => About::Cluster,
+            _ => About::Scope(promotion.scope.clone()),
+        };
         if can_approve(machine, promotion, caller) {
-            mine.push(line);
+            mine.push(Action { about, line });
         } else {
-            let able = approvers(machine, promotion);
-            others.push(match able.is_empty() {
-                true => format!("{line}, and no other user may approve it: ask an admin"),
-                false => format!("{line}: {}", able.join(" or ")),
-            });
+            let line = match &approvers(machine, promotion)[..] {
+                [] => format!("{line}, and no other user may approve it: ask an admin"),
+                able => format!("{line}: {}", able.join(" or ")),
+            };
+            others.push(Action { about, line });
         }
     }
     for call in due_deliveries(machine).into_iter().filter(|call| call.notice.urgent) {
@@ -189,7 +179,7 @@ fn pending_actions(
                 _ => "could not be notified of",
             };
             let subject = &call.notice.key.subject;
-            mine.push(format!("{} {verb} {subject}: {why}", call.driver));
+            mine.push(Action::general(format!("{} {verb} {subject}: {why}", call.driver)));
         }
     }
     others.extend(next_steps::next_steps(machine, diagnoses, caller.operator()));
@@ -198,21 +188,24 @@ fn pending_actions(
         machine.drains().values().filter(|drain| drain.is_over(now) && !drain.left.is_empty())
     {
         let (region, until) = (&drain.region, drain.until_wall);
-        others.push(format!(
-            "the drain of {region} ended at {until}; to move its scopes back: cryptorun region restore {region}"
-        ));
+        others.push(Action::general(format!("the drain of {region} ended at {until}; to move its scopes back: cryptorun region restore {region}")));
     }
     for it in machine.schedule().values().filter(|it| it.missed.is_none()) {
-        others.push(format!("{} moves to {} at {} ({})", it.scope, it.to, it.at, it.rule));
+        let line = format!("{} moves to {} at {} ({})", it.scope, it.to, it.at, it.rule);
+        others.push(Action { about: About::Scope(it.scope.clone()), line });
     }
     for glass in machine.unreviewed_break_glass().values() {
         let (id, by) = (glass.promotion, &glass.by);
         let line =
             format!("{id} was a break-glass promotion by {by}: cryptorun replication review {id}");
-        if caller.operator() == Some(by) { others.push(line) } else { mine.push(line) }
+        if caller.operator() == Some(by) { &mut others } else { &mut mine }
+            .push(Action::general(line));
     }
     for review in machine.open_reviews() {
-        others.push(format!("review the diverged writes: cryptorun reviews list {}", review.id));
+        others.push(Action::general(format!(
+            "review the diverged writes: cryptorun reviews list {}",
+            review.id
+        )));
     }
     mine.append(&mut others);
     mine

@@ -10,25 +10,16 @@
 //! | [`machine`] | applies commands, diagnoses faults and evaluates promotions |
 //! | [`controller`] | derives the next commands, directives and notifications |
 //! | [`wire`] | the JSON of the APIs |
+//! | [`migrate`] | converts the records and commands of earlier releases |
 //!
 //! Each layer imports only those above it in this table.
 
 pub mod controller;
 pub mod machine;
+pub mod migrate;
 pub mod model;
 pub mod types;
 pub mod wire;
-
-// Programs written against `cryptorun-client` 0.3.0 had to name the types in its signatures by these paths.
-#[doc(hidden)]
-pub use {
-    controller::directive,
-    model::{
-        command, config, held_leases, promotion, refusal, report, scope, session, trade_comparison,
-        users as people,
-    },
-    types::{clock_offset as offset, position, region, time, token},
-};
 
 /// As in the program. The tests copy the state machine often, which makes many small allocations.
 #[cfg(test)]

@@ -43,7 +43,6 @@ mod notifications;
 pub mod notify;
 mod promotions;
 mod reconcile;
-mod refusal_causes;
 mod restore;
 mod roster_changes;
 mod rules;
@@ -58,19 +57,22 @@ mod topology;
 mod trade_comparison;
 pub mod traffic;
 mod universe;
+mod upgrade;
 mod upkeep;
 mod user_certificates;
 mod worker_keys;
 
+use crate::model::roster::change::validate_key;
 pub(crate) use notifications::{SHARED_PAGE_WITHIN, needs_own_page, shares_lost_region_page};
 pub use restore::backup;
 pub use roster_changes::AUDIT_ROSTER;
 pub use sessions::MAX_STALLED_RENEWALS;
 
+use crate::model::audit::sentence::{self, Wording};
 use crate::model::audit::{AuditEntry, AuditHead, Mark};
 use crate::model::break_glass::BrokenGlass;
-use crate::model::command::{Command, CommandResult, Entry, Found, Initialize, Outcome, codec};
-use crate::model::config::{CLUSTER_VERSION, CLUSTER_VERSION_MIN, Cluster};
+use crate::model::command::{Command, CommandResult, Entry, Initialize, Outcome};
+use crate::model::config::{CLUSTER_VERSION, Cluster};
 use crate::model::drain::Drain;
 use crate::model::drill::Drill;
 use crate::model::enrollment::Enrollment;
@@ -92,7 +94,6 @@ use crate::model::universe::Universe;
 use crate::model::user_certificate::RecordedCertificate;
 use crate::model::users::{Actor, OperatorId, Role};
 use crate::model::worker_key::WorkerKey;
-use crate::types::feature::COMMAND_ENCODING_SINCE;
 use crate::types::name::Name;
 use crate::types::position::Hash;
 use crate::types::region::RegionName;
@@ -103,7 +104,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// The replicated state of the cluster.
-#[derive(Clone, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Machine {
     pub(crate) clock: Clock,
     pub(crate) cluster: Option<Cluster>,
@@ -137,63 +138,6 @@ pub struct Machine {
     pub(crate) index: index::Index,
 }
 
-/// Formats the state without the index, which is derived from it.
-impl fmt::Debug for Machine {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut fields = f.debug_struct("Machine");
-        fields
-            .field("clock", &self.clock)
-            .field("cluster", &self.cluster)
-            .field("regions", &self.regions)
-            .field("sessions", &self.sessions)
-            .field("scopes", &self.scopes)
-            .field("promotions", &self.promotions)
-            .field("requests", &self.requests)
-            .field("reviews", &self.reviews)
-            .field("audit_head", &self.audit_head)
-            .field("audit", &self.audit)
-            .field("audit_marks", &self.audit_retention_marks)
-            .field("rules", &self.rules)
-            .field("restored", &self.restored)
-            .field("preference", &self.preferred_leader_regions)
-            .field("receipts", &self.receipts)
-            .field("drains", &self.drains)
-            .field("glass", &self.unreviewed_break_glass)
-            .field("schedule", &self.schedule)
-            .field("reconciliations", &self.reconciliations);
-        // These fields are omitted when empty, because this output is compared with that of earlier releases, which
-        // lack them.
-        if !self.retired_scopes.is_empty() {
-            fields.field("retired", &self.retired_scopes);
-        }
-        if !self.incidents.is_empty() {
-            fields.field("incidents", &self.incidents);
-        }
-        if self.signing != SigningState::default() {
-            fields.field("signing", &self.signing);
-        }
-        if !self.universes.is_empty() {
-            fields.field("universes", &self.universes);
-        }
-        if !self.job_runs.is_empty() {
-            fields.field("job_runs", &self.job_runs);
-        }
-        if !self.drills.is_empty() {
-            fields.field("drills", &self.drills);
-        }
-        if !self.worker_keys.is_empty() {
-            fields.field("worker_keys", &self.worker_keys);
-        }
-        if !self.lost_signatures.is_empty() {
-            fields.field("lost_signatures", &self.lost_signatures);
-        }
-        if !self.user_certificates.is_empty() {
-            fields.field("user_certificates", &self.user_certificates);
-        }
-        fields.finish()
-    }
-}
-
 /// The result of applying one log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApplyOutput {
@@ -204,7 +148,7 @@ pub struct ApplyOutput {
 }
 
 /// The metadata and the accumulated effects of the entry that is being applied.
-struct ApplyContext<'a> {
+pub(crate) struct ApplyContext<'a> {
     index: u64,
     at: Stamp,
     actor: &'a Actor,
@@ -214,6 +158,7 @@ struct ApplyContext<'a> {
     changed_records: BTreeSet<RecordKey>,
     /// The actor's signature, from its verification until the approval is accepted.
     signature: Option<VerifiedSignature>,
+    wording: Wording,
 }
 
 impl ApplyContext<'_> {
@@ -236,7 +181,7 @@ impl ApplyContext<'_> {
 
     /// Returns the user who proposed the entry, and refuses any other actor. Does not check the role: `needs` only
     /// appears in the refusal.
-    fn require_user(&self, needs: Role) -> Result<OperatorId, Refusal> {
+    pub(crate) fn require_user(&self, needs: Role) -> Result<OperatorId, Refusal> {
         match self.actor {
             Actor::Person(id) => Ok(id.clone()),
             _ => Err(self.not_allowed(needs)),
@@ -254,9 +199,6 @@ impl ApplyContext<'_> {
 
 /// How long the response to an idempotent request is kept.
 pub const REQUEST_RETENTION: Millis = Millis::mins(24 * 60);
-/// The placeholder for command hashes stored before cluster version 3, which were computed differently. A stored
-/// request with this hash is matched by its idempotency key alone.
-const LEGACY_COMMAND_HASH: Hash = Hash::ZERO;
 /// Maximum number of idempotent requests kept per identity. The oldest is evicted first.
 pub const MAX_REQUESTS_PER_IDENTITY: usize = 1024;
 
@@ -274,12 +216,6 @@ impl Machine {
     /// Returns the cluster record, or `None` before initialization.
     pub fn cluster(&self) -> Option<&Cluster> {
         self.cluster.as_ref()
-    }
-
-    /// Returns whether the cluster version is at least `version`. Until an upgrade is finalised, every node must behave
-    /// like the older release, or the nodes' states would diverge.
-    pub fn has_cluster_version(&self, version: u32) -> bool {
-        self.cluster.as_ref().is_some_and(|cluster| cluster.version >= version)
     }
 
     pub fn regions(&self) -> &BTreeMap<RegionName, RegionRecord> {
@@ -322,6 +258,10 @@ impl Machine {
         self.audit_retention_marks.first().map(|mark| mark.head.clone()).unwrap_or_default()
     }
 
+    pub(crate) fn audit_marks(&self) -> &[Mark] {
+        &self.audit_retention_marks
+    }
+
     /// Returns the last [`crate::model::audit::IN_MEMORY_ENTRIES_MAX`] audit entries by sequence number.
     pub fn audit(&self) -> &BTreeMap<u64, AuditEntry> {
         &self.audit
@@ -329,6 +269,17 @@ impl Machine {
 
     /// Applies one committed entry. The same machine and entry give the same result on every node.
     pub fn apply(&mut self, index: u64, entry: &Entry) -> ApplyOutput {
+        self.apply_with(index, entry, sentence::describe, &mut Self::dispatch)
+    }
+
+    /// Applies an entry with another wording of the audit log, and another handler of its command.
+    pub(crate) fn apply_with(
+        &mut self,
+        index: u64,
+        entry: &Entry,
+        wording: Wording,
+        handle: &mut dyn FnMut(&mut Self, &mut ApplyContext, &Command) -> CommandResult,
+    ) -> ApplyOutput {
         let log = self.clock.now.log.max(entry.stamp.log); // A new leader's clock may lag.
         self.clock.now = Stamp { log, wall: entry.stamp.wall };
         let mut context = ApplyContext {
@@ -339,12 +290,13 @@ impl Machine {
             directives_changed: false,
             changed_records: BTreeSet::from([RecordKey::Clock]),
             signature: None,
+            wording,
         };
         self.expire_leases(&mut context);
         let answer = match self.stored_response(entry) {
             Some(earlier) => earlier,
             None => {
-                let answer = self.dispatch(&mut context, &entry.command);
+                let answer = handle(self, &mut context, &entry.command);
                 if let Err(refusal) = &answer {
                     self.audit_refusal(&mut context, &entry.command, refusal);
                 }
@@ -391,24 +343,15 @@ impl Machine {
         }
     }
 
-    fn dispatch(&mut self, context: &mut ApplyContext, command: &Command) -> CommandResult {
+    pub(crate) fn dispatch(
+        &mut self,
+        context: &mut ApplyContext,
+        command: &Command,
+    ) -> CommandResult {
         match command {
-            Command::Found(found) => return self.create_cluster(context, found),
-            Command::Initialize(init) => return self.initialize(context, init),
-            Command::InitializeSigned(init) => return self.initialize_signed(context, init),
-            Command::Restore(restore) => return self.restore(context, restore),
-            _ => {}
-        }
-        let Some(cluster) = &self.cluster else { return Err(Refusal::NotFounded) };
-        let (needs, has) = (command.min_cluster_version(), cluster.version);
-        if needs > has {
-            return Err(Refusal::Version { needs, has });
-        }
-        match command {
-            Command::Found(found) => self.create_cluster(context, found),
             Command::Initialize(init) => self.initialize(context, init),
-            Command::InitializeSigned(init) => self.initialize_signed(context, init),
             Command::Restore(restore) => self.restore(context, restore),
+            _ if self.cluster.is_none() => Err(Refusal::NotFounded),
             Command::OpenSession(open) => self.open_session(context, open),
             Command::Renew(renew) => self.renew(context, renew),
             Command::RenewChanges(renew) => self.renew_with_changes(context, renew),
@@ -431,9 +374,6 @@ impl Machine {
             Command::Unpause(unpause) => self.unpause(context, unpause),
             Command::OpenReview(review) => self.open_review(context, review),
             Command::DecideReview(review) => self.decide_review(context, review),
-            Command::SetClusterVersion(version) => {
-                self.set_cluster_version(context, version.version)
-            }
             Command::Tick => {
                 self.tick(context);
                 Ok(Outcome::Done)
@@ -471,19 +411,14 @@ impl Machine {
     }
 
     fn initialize(&mut self, context: &mut ApplyContext, init: &Initialize) -> CommandResult {
-        if !(CLUSTER_VERSION_MIN..=CLUSTER_VERSION).contains(&init.version) {
-            return Err(Refusal::Version { needs: init.version, has: CLUSTER_VERSION });
-        }
-        self.create_cluster(context, &init.cluster)?;
-        self.raise_version(context, init.version);
-        Ok(Outcome::Done)
-    }
-
-    fn create_cluster(&mut self, context: &mut ApplyContext, found: &Found) -> CommandResult {
         if let Some(cluster) = &self.cluster {
             return Err(Refusal::AlreadyFounded { id: cluster.id });
         }
-        let config = found.config.clone();
+        if let Some(key) = &init.key {
+            context.require_user(Role::Admin)?;
+            validate_key(key)?;
+        }
+        let config = init.config.clone();
         for (id, policy) in &config.scopes {
             self.add_scope(context, id, policy);
         }
@@ -491,41 +426,29 @@ impl Machine {
             self.add_region(context, name);
         }
         let detail = format!("{} with {} regions", config.name, config.regions.len());
-        // Start at the lowest cluster version, which every supported release knows. The initializing command may raise
-        // it immediately.
-        let version = CLUSTER_VERSION_MIN;
-        self.cluster = Some(Cluster { id: found.id, version, incarnation: 0, config });
+        self.cluster = Some(Cluster {
+            id: init.id,
+            version: CLUSTER_VERSION,
+            incarnation: 0,
+            config,
+            awaits_roster: false,
+        });
         self.clock.next_promotion = 1;
         self.clock.next_review = 1;
         context.mark_record_changed(RecordKey::Cluster);
-        self.append_audit(context, "found", &found.id.to_string(), &detail);
+        self.append_audit(context, "found", &init.id.to_string(), &detail);
         self.configure_universes(context, None);
-        Ok(Outcome::Done)
+        init.key.as_ref().map_or(Ok(Outcome::Done), |key| self.request_first_roster(context, key))
     }
 
     /// Returns the stored response to a repeated request. Refuses a different command under the same idempotency key.
     fn stored_response(&self, entry: &Entry) -> Option<CommandResult> {
         let key = entry.request.as_ref()?;
         let earlier = self.requests.get(key)?;
-        // A hash stored by an older node may name the type `Rung` as `EscalationLevel`.
-        let renamed = || format!("{:?}", entry.command).replace("Rung {", "EscalationLevel {");
-        let same = earlier.command == LEGACY_COMMAND_HASH
-            || earlier.command == self.hash_of(&entry.command)
-            || (!self.has_cluster_version(COMMAND_ENCODING_SINCE)
-                && earlier.command == Hash::of(renamed().as_bytes()));
-        Some(match same {
+        Some(match earlier.command == entry.command.hash() {
             true => earlier.answer.clone(),
             false => Err(Refusal::KeyReused { key: key.key.clone() }),
         })
-    }
-
-    /// Hashes a command, to detect the reuse of an idempotency key. Before cluster version 3 the hash covers the
-    /// command's `Debug` text, so that text must not change for any type inside a command.
-    fn hash_of(&self, command: &Command) -> Hash {
-        match self.has_cluster_version(COMMAND_ENCODING_SINCE) {
-            true => codec::hash(command),
-            false => Hash::of(format!("{command:?}").as_bytes()),
-        }
     }
 
     fn store_response(
@@ -543,7 +466,7 @@ impl Machine {
         context.mark_record_changed(RecordKey::Request(key.clone()));
         let request = Request {
             key: key.clone(),
-            command: self.hash_of(&entry.command),
+            command: entry.command.hash(),
             index: context.index,
             at: context.at,
             answer: answer.clone(),
@@ -555,7 +478,7 @@ impl Machine {
     /// Returns the scope, or a refusal that lists the known scopes.
     fn scope(&self, id: &ScopeId) -> Result<&Scope, Refusal> {
         let unknown =
-            || Refusal::NoScope { scope: id.clone(), known: comma_list(self.scopes.keys()) };
+            || Refusal::NoScope { scope: id.clone(), known: self.scopes.keys().cloned().collect() };
         self.scopes.get(id).ok_or_else(unknown)
     }
 
@@ -574,7 +497,8 @@ impl Machine {
             if scope.phase != phase {
                 scope.phase_since = context.now();
             }
-            scope.rev = context.index;
+            // The log's indexes begin anew after an upgrade.
+            scope.rev = if scope.rev > context.index { scope.rev + 1 } else { context.index };
             let now = scope.lease.as_ref().map(|lease| &lease.holder);
             self.index.update_holder(id, holder.as_ref(), now);
             if now != holder.as_ref() {

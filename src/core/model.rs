@@ -3,6 +3,7 @@
 //! These types are formats: the log, snapshots and the API serialize them (`docs/formats.md`).
 
 pub mod application;
+pub mod approvals;
 pub mod audit;
 pub mod backup_state;
 pub mod break_glass;
@@ -12,6 +13,7 @@ pub mod command;
 pub mod config;
 pub mod data_act;
 pub mod decision;
+pub mod diagnosis;
 pub mod drain;
 pub mod drill;
 pub mod enrollment;
@@ -44,5 +46,4 @@ pub mod trade_comparison;
 pub mod universe;
 pub mod user_certificate;
 pub mod users;
-pub mod wording;
 pub mod worker_key;

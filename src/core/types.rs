@@ -5,7 +5,7 @@ pub mod chain;
 pub mod clock_offset;
 pub mod codec;
 pub mod decimal;
-pub mod feature;
+pub mod fact;
 pub mod link_stats;
 pub mod name;
 pub mod parse;

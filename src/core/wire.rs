@@ -143,7 +143,7 @@ pub struct WhoAmI {
     /// The rule changes that wait for the caller's approval.
     #[serde(default)]
     pub rules: Vec<RuleId>,
-    /// The node's clock. An older program sends none.
+    /// The node's clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wall: Option<WallTime>,
 }

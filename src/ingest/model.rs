@@ -50,14 +50,6 @@ impl VenueId {
     pub fn from_code(code: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|venue| venue.code() == code)
     }
-
-    /// Returns the first cluster version in which all nodes and workers support this venue.
-    pub fn min_cluster_version(self) -> u32 {
-        match self {
-            Self::Kraken => 1,
-            Self::Binance | Self::Coinbase | Self::Okx => 3,
-        }
-    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -99,12 +99,15 @@ pub enum Protocol {
     Framed,
 }
 
+/// It ends with the cluster version, so that nodes and workers of different versions refuse each other.
+pub const FRAMED_PROTOCOL: &str = "cryptorun-framed/7";
+
 impl Protocol {
     fn alpn(self) -> Vec<u8> {
         match self {
             Protocol::Http => b"http/1.1".to_vec(),
             Protocol::Http2 => b"h2".to_vec(),
-            Protocol::Framed => b"cryptorun-framed/1".to_vec(),
+            Protocol::Framed => FRAMED_PROTOCOL.into(),
         }
     }
 

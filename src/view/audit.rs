@@ -74,7 +74,7 @@ pub async fn find(
         (found.start, found.end) = (page.start, page.end);
         found.first = found.first.max(page.start.seq + 1);
         let last = to.unwrap_or(u64::MAX).min(page.end.seq);
-        // Older nodes ignore the filter and do not report how far they searched.
+        // A page without a filter does not say how far the node searched.
         let through = page.through.unwrap_or_else(|| last_contiguous(&page.entries, next));
         let seen = page.entries.into_iter().filter(|e| e.seq <= through.min(last));
         found.entries.extend(seen.filter(|entry| filter.matches(entry)));

@@ -101,7 +101,7 @@ impl Failure {
                     text.push_str(&crate::render::decision::predicates(&problem.predicates));
                 }
                 for d in &problem.differences {
-                    text.push_str(&format!("  {}\n", d.explanation()));
+                    text.push_str(&format!("  {}\n", d.change));
                 }
                 hint = problem.hint.clone();
             }

@@ -1,6 +1,7 @@
 //! API response fixtures for a cluster named demo, at 2026-01-02T14:02:31Z.
 
 use cryptorun_core::machine::diagnose::{Class, Diagnosis};
+use cryptorun_core::model::approvals::Approval;
 use cryptorun_core::model::change::Change;
 use cryptorun_core::model::command::Extended;
 use cryptorun_core::model::config::{ClusterConfig, Limits};
@@ -9,7 +10,7 @@ use cryptorun_core::model::loss::Loss;
 use cryptorun_core::model::notify::Notify;
 use cryptorun_core::model::plan::{Plan, Step};
 use cryptorun_core::model::promotion::{
-    Approval, BoundFacts, Kind, Measured, Promotion, PromotionId, State, StepRecord, StepState,
+    BoundFacts, Kind, Measured, Promotion, PromotionId, State, StepRecord, StepState,
 };
 use cryptorun_core::model::report::Fork;
 use cryptorun_core::model::scope::{
@@ -150,7 +151,7 @@ pub fn region_lost_status() -> Status {
             lasting: Millis::mins(3),
             confirmed: true,
             doubt: None,
-            evidence: vec!["us-west-2 and eu-west-1 agree".to_owned(), "no data of it".to_owned()],
+            evidence: vec!["us-west-2 and eu-west-1 agree".into(), "no data of it".into()],
         },
         Diagnosis {
             class: Class::LinkCut {
@@ -213,9 +214,10 @@ pub fn plan(kind: Kind) -> Plan {
 pub fn predicates() -> Vec<Predicate> {
     let predicate = |name, value: &str, threshold: &str, source: &str, verdict| Predicate {
         name,
-        value: value.to_owned(),
-        threshold: threshold.to_owned(),
-        source: source.to_owned(),
+        value: value.into(),
+        threshold: threshold.into(),
+        source: source.into(),
+        unmet: None,
         age: None,
         verdict,
         hard: true,
@@ -321,7 +323,8 @@ pub fn promotion() -> Promotion {
         plan,
         evidence: Hash::of(b"evidence"),
         people_needed: 2,
-        approvals: BTreeMap::from([("ana".into(), approval)]),
+        approvals: BTreeMap::from([("ana".into(), approval)]).into(),
+        drill: None,
         state: State::Waiting,
         rung: None,
         agreed: None,
@@ -355,9 +358,9 @@ pub fn completed_promotion() -> Promotion {
         record.started = Some(at(9_000 + n * 70));
         record.ended = Some(at(9_000 + n * 70 + 60));
         record.state = match record.step {
-            Step::Redirect => StepState::Skipped { why: "no driver".to_owned() },
-            Step::FetchTail => StepState::Done { note: "0 rows".to_owned() },
-            _ => StepState::Done { note: String::new() },
+            Step::Redirect => StepState::Skipped { why: "no driver".into() },
+            Step::FetchTail => StepState::Done { note: "0 rows".into() },
+            _ => StepState::Done { note: "".into() },
         };
     }
     p.token = Some(Token { incarnation: 0, epoch: 4 });

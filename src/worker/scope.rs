@@ -87,9 +87,6 @@ pub struct ScopeContext {
     pub blob_copier: Option<Arc<dyn BlobCopier>>,
 }
 
-/// The first cluster version whose binaries can open a batch log without its oldest segments.
-const LOG_SHORTENING_SINCE: u32 = 3;
-
 impl ScopeContext {
     pub fn set_rev(&self, rev: u64) {
         set_rev(&self.status, rev);
@@ -203,9 +200,6 @@ impl<T: TierWriter> ScopeWorker<T> {
         self.context.regions.register_peers(&directive);
         self.context.set_rev(directive.rev);
         self.update_write_failure(&directive);
-        if directive.cluster_version >= LOG_SHORTENING_SINCE {
-            self.context.sink.enable_log_shortening();
-        }
         match self.context.sink.apply_epochs(directive.epochs.clone()).await {
             Ok(cut) => {
                 if let Some(cause) = self.acknowledge_error.take() {

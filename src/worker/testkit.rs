@@ -114,8 +114,6 @@ pub struct TestWorkersState {
     pub is_venue_down: bool,
     /// The trade ids that the fake venue skips.
     pub skipped_ids: IdSet,
-    /// The cluster version in directives; defaults to the current version.
-    pub cluster_version: Option<u32>,
     /// Regions that can reach neither the venue nor other regions.
     pub cut_off_regions: BTreeSet<&'static str>,
     /// Regions whose workers get no response from the control plane.
@@ -411,7 +409,6 @@ impl TestWorkers {
                     residency: state.resident.contains(scope).then(|| EU.into()),
                     partition_writes: state.partition_writes,
                     retention: state.retention.get(scope).copied(),
-                    cluster_version: state.cluster_version.unwrap_or(CLUSTER_VERSION),
                     ..Directive::new(scope.clone(), state.directive_rev, want)
                 });
             }

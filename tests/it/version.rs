@@ -1,26 +1,26 @@
 //! Tests the output of `--version`.
 
 use crate::program::run;
-use cryptorun_core::wire::Versions;
+use cryptorun_core::model::config::CLUSTER_VERSION;
+use cryptorun_platform::tls::FRAMED_PROTOCOL;
 use std::path::Path;
 use std::process::Command;
 
 #[test]
-fn the_version_names_the_release_the_commit_and_the_cluster_versions() {
+fn the_version_names_the_release_the_commit_and_the_cluster_version() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let head = Command::new("git").args(["rev-parse", "--short=7", "HEAD"]).output();
     let commit = match head.ok().filter(|it| it.status.success() && root.join(".git").exists()) {
         Some(head) => String::from_utf8(head.stdout).unwrap().trim().to_owned(),
         None => "unknown".to_owned(),
     };
-    let (release, Versions { min, max }) = (env!("CARGO_PKG_VERSION"), Versions::OWN);
+    let release = env!("CARGO_PKG_VERSION");
+    assert_eq!(FRAMED_PROTOCOL, format!("cryptorun-framed/{CLUSTER_VERSION}"));
     assert_eq!(
         run(&["--version"]).stdout,
-        format!("cryptorun {release} (commit {commit}, cluster versions {min} to {max})\n")
+        format!("cryptorun {release} (commit {commit}, cluster version {CLUSTER_VERSION})\n")
     );
     let read = |page: &str| std::fs::read_to_string(root.join(page)).unwrap();
     assert!(read("CHANGELOG.md").contains(&format!("\n## {release}")));
-    let table = read("docs/runbooks/rolling-upgrade.md");
-    let row = table.lines().find(|line| line.starts_with(&format!("| {release} |"))).unwrap();
-    assert!(row.contains(&format!("| {min} to {max} |")), "{row}");
+    assert!(read("docs/formats.md").contains(&format!("| {CLUSTER_VERSION} |")));
 }

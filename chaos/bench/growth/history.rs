@@ -123,7 +123,6 @@ pub async fn measure_folder(folder: &Path) -> Result<TableMetrics, BoxError> {
 /// day, so that writing the table takes only minutes.
 async fn write_table_history(folder: &Path, days: u64) -> Result<(), BoxError> {
     let (sink, _, _) = open(folder)?;
-    sink.enable_log_shortening();
     let token = Token { incarnation: 0, epoch: 1 };
     grant(&sink, token).await?;
     let begins = SystemClock.wall().0 - (days + 1) * VERSIONS_PER_DAY * VERSION_INTERVAL_MS;

@@ -131,7 +131,6 @@ fn measure_in_subprocess<F: DeserializeOwned>(folder: &Path) -> Result<F, BenchE
 pub async fn measure_folder(folder: &Path) -> Result<CandleMetrics, BoxError> {
     let begun = SystemClock.boot();
     let (sink, candles) = open(folder)?;
-    sink.enable_log_shortening();
     let start_ms = elapsed_ms(begun);
     let memory_mib = resident_mib(own_pid()).unwrap_or(f64::NAN);
 
@@ -172,7 +171,6 @@ const UNBATCHED_MINUTES: u64 = 720;
 /// batch per minute of candles would take an hour.
 async fn write_candle_history(folder: &Path, size: HistorySize) -> Result<(), BoxError> {
     let (sink, _) = open(folder)?;
-    sink.enable_log_shortening();
     let token = Token { incarnation: 0, epoch: 1 };
     grant(&sink, token).await?;
     write(&sink, token, BatchKind::EpochStart, Vec::new()).await?;

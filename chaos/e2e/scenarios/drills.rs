@@ -8,6 +8,7 @@ use crate::runbook::Runbook;
 use crate::verdict::{check, check_empty};
 use crate::world::{LabConfig, World, cold_scope};
 use crate::writes::{WritePace, check_writes_durable, under_load};
+use cryptorun_core::model::diagnosis::IncidentCause;
 use cryptorun_core::model::drill::DrillResult;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::time::Millis;
@@ -104,7 +105,7 @@ async fn fail_target(world: &World) -> Result {
         let last = scope_of(&status, &scope).and_then(|it| it.drill.as_ref()?.last.as_ref());
         let has_failed = last.is_some_and(|it| it.result == DrillResult::Failed);
         ensure(has_failed && holder_of(&status, &scope) == Some(HOME), summarize_status(&status))?;
-        Ok(status.incidents.into_iter().find(|it| it.cause == "drill_failed"))
+        Ok(status.incidents.into_iter().find(|it| it.cause == IncidentCause::DrillFailed))
     });
     let incident = incident.await?.map(|it| format!("{}: {}", it.headline, it.effect));
     check(

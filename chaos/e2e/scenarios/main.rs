@@ -65,9 +65,6 @@ pub struct Arguments {
     /// Released binary to upgrade from; without it the upgrade case is skipped
     #[arg(long, value_name = "FILE")]
     older: Option<PathBuf>,
-    /// Whether `program` is an earlier release.
-    #[arg(skip)]
-    is_released: bool,
     /// Give each lab a scheduled job, and keep eu-west-1's tables in the bucket `history` of this S3 server on loopback
     #[arg(long, value_name = "URL")]
     bucket: Option<String>,

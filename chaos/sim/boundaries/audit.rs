@@ -91,7 +91,7 @@ impl<'a> PromotionAudit<'a> {
             return Err("the recorded signatures are not those of the approvals".to_owned());
         }
         let approved = self.with_action("approve");
-        for (person, approval) in &promotion.approvals {
+        for (person, approval) in promotion.approvals.iter() {
             let person = Actor::Person(person.clone());
             let recorded = approved.iter().any(|e| e.actor == person && e.at == approval.at);
             if !recorded && !is_implied(&person) {
@@ -125,7 +125,7 @@ impl<'a> PromotionAudit<'a> {
         }
         self.at_most_one("settled")?;
         let reason = match outcome {
-            PromotionOutcome::RolledBack { why: reason } => reason.clone(),
+            PromotionOutcome::RolledBack { why } => why.raw(),
             PromotionOutcome::Superseded { by } => format!("by {by}"),
             _ => end.detail.clone(),
         };

@@ -2,7 +2,8 @@
 
 use super::component::{Component, RecoveryError, block_on_paused};
 use cryptorun_core::model::audit;
-use cryptorun_core::model::command::{Command, Found, OpenSession};
+use cryptorun_core::model::command::Initialize;
+use cryptorun_core::model::command::{Command, OpenSession};
 use cryptorun_core::model::config::{ClusterConfig, ClusterId, Limits};
 use cryptorun_core::model::notify::Notify;
 use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
@@ -91,7 +92,10 @@ pub async fn run_workload(node: &Node, expected: &mut NodeProgress) {
 /// Opens a session with `number` as its boot id. If `number` is 0, initializes the cluster instead.
 async fn open_session(node: &Node, number: u64) -> Result<Committed, ProposeError> {
     let (actor, command) = match number {
-        0 => (Actor::Node(NODE_ID), Command::Found(Found { id: ClusterId(7), config: config() })),
+        0 => (
+            Actor::Node(NODE_ID),
+            Command::Initialize(Initialize { id: ClusterId(7), config: config(), key: None }),
+        ),
         boot => {
             let session = SessionKey { worker: "w".into(), boot };
             let addresses = WorkerAddresses::default();

@@ -4,6 +4,7 @@
 use super::histories_apart::Histories;
 use super::{Context, Event, Invariant, Violation};
 use crate::cluster::NODES;
+use cryptorun_core::model::diagnosis::IncidentCause;
 use cryptorun_core::types::position::Hash;
 use std::collections::BTreeMap;
 
@@ -40,7 +41,7 @@ impl Invariant for LossesReported {
             }
             Event::EndOfNodes { leader, machine } => {
                 let mut open = machine.incidents().values().filter(|it| it.ended.is_none());
-                let is_reported = open.any(|it| it.opening.cause == "nodes_diverged");
+                let is_reported = open.any(|it| it.opening.cause == IncidentCause::NodesDiverged);
                 let Some((index, hashes)) = self.conflict else {
                     context.tally.add("restore_harmless", 1);
                     return if is_reported && !self.do_logs_differ {

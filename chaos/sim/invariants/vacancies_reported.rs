@@ -8,7 +8,6 @@ use super::{Context, Event, Invariant, Violation};
 use crate::tally::Tally;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::scope::{Scope, ScopeId};
-use cryptorun_core::types::feature::LIVENESS_SINCE;
 use cryptorun_core::types::region::Link;
 use cryptorun_core::types::time::{LogTime, Millis};
 use std::collections::BTreeMap;
@@ -47,7 +46,7 @@ impl VacanciesReported {
         if let Some(stuck) = granted.filter(|_| is_stuck) {
             return Err(format!("{} is open {vacant_for} after its grant ended", stuck.id));
         }
-        let is_planned = scope.kept_until.is_some_and(|until| now < until)
+        let is_planned = scope.kept_until.is_some_and(|until| until.is_after(now))
             || machine.silencing_drain(&scope.assigned).is_some();
         let is_overdue = vacant_for > machine.detection_time(&scope.id) && !is_planned;
         let is_reported = has_request || is_vacancy_notified(machine, scope);
@@ -94,9 +93,6 @@ impl Invariant for VacanciesReported {
     fn observe(&mut self, context: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
         let Event::Applied { seen, is_first: true, .. } = event else { return Ok(()) };
         let (machine, now, at) = (seen.machine, seen.machine.now().log, context.now);
-        if !machine.has_cluster_version(LIVENESS_SINCE) {
-            return Ok(());
-        }
         let (log_before, at_before) =
             self.latest_entry_times.replace((now, at)).unwrap_or((now, at));
         let passed = now.since(log_before).min(Millis::from(at - at_before));

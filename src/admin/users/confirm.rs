@@ -157,13 +157,7 @@ pub async fn confirm(
 
 /// Reads the roster and the invitations, as of log index `index` or later.
 pub async fn read_roster(client: &CliClient, index: Option<u64>) -> Result<RosterStatus, Failure> {
-    match client.get(&format!("/v1/roster{}", wait_query(index))).await {
-        Err(Failure::Refused(problem)) if problem.status == 404 => Err(refused(
-            "the nodes are too old for invitations",
-            "upgrade them, as docs/runbooks/rolling-upgrade.md describes",
-        )),
-        result => result,
-    }
+    client.get(&format!("/v1/roster{}", wait_query(index))).await
 }
 
 impl Comparison {

@@ -94,7 +94,7 @@ pub struct ImportNote {
     pub reverts: bool,
     /// The rows that were added or removed, by source.
     pub rows: BTreeMap<String, u64>,
-    /// Absent below cluster version 5, where every import is of trades.
+    /// Absent in the notes of releases before 0.4.0, whose imports are all of trades.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kind: Option<ImportKind>,
     /// Absent if the client does not announce the import's end. In a revert of candles, it marks the last step.
@@ -103,7 +103,7 @@ pub struct ImportNote {
     /// The request of a fetch, which the next holder continues. It replaces the plan of an earlier version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fetch: Option<FetchPlan>,
-    /// A note with a decision is no import. It needs cluster version 6.
+    /// A note with a decision is no import.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub price_break: Option<BreakDecision>,
 }

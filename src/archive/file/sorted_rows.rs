@@ -80,8 +80,7 @@ impl<R: ChunkReader + Clone + 'static> SortedRows<R> {
 
 /// Returns the table's columns, followed by the optional columns that only some files have.
 ///
-/// Optional columns at the end that no file has are left out. Older releases refuse to rewrite a file with a column that
-/// they do not know, so compaction must not introduce one.
+/// Optional columns at the end that no file has are left out.
 fn union_schema(layout: &Layout, files: &[ArrowReaderMetadata]) -> Result<TypePtr, FileError> {
     let own = layout.schema()?;
     let mut columns = own.get_fields().to_vec();

@@ -3,10 +3,9 @@
 //! A row without a trade id gets a synthetic id derived from its time, in a range that no venue uses.
 //!
 //! ```text
-//! batch = layout u8 (1 or 3) | group*
+//! batch = layout u8 (3) | group*
 //! group = venue, symbol: length u8, text | covers: count u32, then first and last u64 each | rows: count u32 | trades
-//! trades, layout 1 = (id u64 | time in µs u64 | price i128 | quantity i128 | taker u8 (0 buy, 1 sell, 2 unknown))*
-//! trades, layout 3 = the same five values as five packed columns
+//! trades = packed columns: id u64 | time in µs u64 | price i128 | quantity i128 | taker (0 buy, 1 sell, 2 unknown)
 //! ```
 
 use super::packing::{pack, unpack};
@@ -27,9 +26,7 @@ pub const BYTES_MAX: usize = 8 << 20;
 pub const FUTURE_TOLERANCE_US: u64 = 5 * 60_000_000;
 
 /// The first byte of a batch of trades names its layout. Layout 2 is that of candles.
-pub const ROW_LAYOUT: u8 = 1;
 const COLUMN_LAYOUT: u8 = 3;
-const ROW_BYTES: usize = 8 + 8 + 16 + 16 + 1;
 
 /// Returns a new import's id, such as `I-3f9a1c27e0`.
 pub fn format_import_id(random: u64) -> String {
@@ -96,30 +93,7 @@ impl Group {
 pub struct Malformed(pub(crate) &'static str);
 
 pub fn encode(groups: &[Group]) -> Vec<u8> {
-    encode_with(COLUMN_LAYOUT, groups, |out, trades| {
-        pack(out, &trades.ids, u128::from);
-        pack(out, &trades.times_us, u128::from);
-        pack(out, &trades.prices, i128::cast_unsigned);
-        pack(out, &trades.quantities, i128::cast_unsigned);
-        pack(out, &trades.takers, |taker| taker as u128);
-    })
-}
-
-/// Encodes a batch in the only layout that workers before release 0.4.0 read.
-pub fn encode_as_rows(groups: &[Group]) -> Vec<u8> {
-    encode_with(ROW_LAYOUT, groups, |out, trades| {
-        for trade in trades.iter() {
-            out.extend(trade.id.to_le_bytes());
-            out.extend(trade.at_us.to_le_bytes());
-            out.extend(trade.price.to_le_bytes());
-            out.extend(trade.quantity.to_le_bytes());
-            out.push(trade.taker as u8);
-        }
-    })
-}
-
-fn encode_with(layout: u8, groups: &[Group], put: fn(&mut Vec<u8>, &TradeColumns)) -> Vec<u8> {
-    let mut out = vec![layout];
+    let mut out = vec![COLUMN_LAYOUT];
     for Group { venue, symbol, synthetic_id_ranges, trades } in groups {
         for name in [venue.as_str(), symbol.as_str()] {
             put_name(&mut out, name);
@@ -132,7 +106,11 @@ fn encode_with(layout: u8, groups: &[Group], put: fn(&mut Vec<u8>, &TradeColumns
                 .flat_map(u64::to_le_bytes),
         );
         put_count(&mut out, trades.len());
-        put(&mut out, trades);
+        pack(&mut out, &trades.ids, u128::from);
+        pack(&mut out, &trades.times_us, u128::from);
+        pack(&mut out, &trades.prices, i128::cast_unsigned);
+        pack(&mut out, &trades.quantities, i128::cast_unsigned);
+        pack(&mut out, &trades.takers, |taker| taker as u128);
     }
     out
 }
@@ -140,11 +118,9 @@ fn encode_with(layout: u8, groups: &[Group], put: fn(&mut Vec<u8>, &TradeColumns
 /// Decodes a batch. Fails if the bytes are malformed or the rows are inconsistent.
 pub fn decode(bytes: &[u8]) -> Result<Vec<Group>, Malformed> {
     let mut reader = BatchReader(bytes);
-    let (read_trades, row_bytes_min): (fn(&mut _, _) -> _, _) = match reader.bytes("layout")? {
-        [ROW_LAYOUT] => (BatchReader::trade_rows, ROW_BYTES),
-        [COLUMN_LAYOUT] => (BatchReader::trade_columns, 0),
-        _ => return Err(Malformed("layout")),
-    };
+    if reader.bytes("layout")? != [COLUMN_LAYOUT] {
+        return Err(Malformed("layout"));
+    }
     let (mut groups, mut rows, mut sources) = (Vec::new(), 0, BTreeSet::new());
     while !reader.0.is_empty() {
         let (venue, symbol) = reader.source()?;
@@ -152,12 +128,12 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<Group>, Malformed> {
             return Err(Malformed("repetition of a source"));
         }
         let synthetic_id_ranges = reader.read_synthetic_id_ranges()?;
-        let count = reader.count("rows", row_bytes_min)?;
+        let count = reader.count("rows", 0)?;
         rows += count;
         if count == 0 || rows > ROWS_MAX {
             return Err(Malformed("number of rows"));
         }
-        let trades = read_trades(&mut reader, count)?;
+        let trades = reader.trade_columns(count)?;
         let group = Group { venue, symbol, synthetic_id_ranges, trades };
         group.validate()?;
         groups.push(group);
@@ -225,17 +201,6 @@ impl<'a> BatchReader<'a> {
         Ok(covers)
     }
 
-    fn trade_rows(&mut self, rows: usize) -> Result<TradeColumns, Malformed> {
-        let row = |_| {
-            let (id, at_us) = (self.number("id")?, self.number("time")?);
-            let (price, quantity) = (self.decimal("price")?, self.decimal("quantity")?);
-            let [taker] = self.bytes("taker")?;
-            let taker = taker_of(taker.into()).ok_or(Malformed("taker"))?;
-            Ok(TradeValues { id, at_us, price, quantity, taker })
-        };
-        (0..rows).map(row).collect()
-    }
-
     fn trade_columns(&mut self, rows: usize) -> Result<TradeColumns, Malformed> {
         Ok(TradeColumns {
             ids: unpack(self, rows, "id", |it| it.try_into().ok())?,
@@ -269,20 +234,18 @@ mod tests {
         let groups = vec![group(5..9), timed];
         let mut mixed = group(5..9);
         mixed.trades.ids[2] = synthetic_id_at(mixed.trades.times_us[2]);
-        for encode in [encode, encode_as_rows] {
-            let bytes = encode(&groups);
-            assert_eq!(decode(&bytes), Ok(groups.clone()));
-            for at in 0..bytes.len() {
-                if let Ok(cut) = decode(&bytes[..at]) {
-                    assert_eq!(cut, groups[..cut.len()], "cut at {at}");
-                }
-                let mut corrupted = bytes.clone();
-                corrupted[at] ^= 0x21;
-                assert_ne!(decode(&corrupted).as_ref(), Ok(&groups), "byte {at} changed");
+        let bytes = encode(&groups);
+        assert_eq!(decode(&bytes), Ok(groups.clone()));
+        for at in 0..bytes.len() {
+            if let Ok(cut) = decode(&bytes[..at]) {
+                assert_eq!(cut, groups[..cut.len()], "cut at {at}");
             }
-            assert_eq!(decode(&encode(&[mixed.clone()])), Err(Malformed("id")));
+            let mut corrupted = bytes.clone();
+            corrupted[at] ^= 0x21;
+            assert_ne!(decode(&corrupted).as_ref(), Ok(&groups), "byte {at} changed");
         }
+        assert_eq!(decode(&encode(&[mixed.clone()])), Err(Malformed("id")));
         let full = [group(0..ROWS_MAX as u64)];
-        assert!(encode_as_rows(&full).len() < BYTES_MAX && encode(&full).len() <= ROWS_MAX * 11);
+        assert!(encode(&full).len() <= ROWS_MAX * 11);
     }
 }

@@ -30,8 +30,7 @@ pub(crate) const VALUE_COLUMNS: Columns = &[
     ("revision", ColumnType::Int),
 ];
 
-/// The last column of both tables. A file has it only if one of its rows has a value, so that older releases can
-/// rewrite the files of a cluster whose upgrade is not finalized.
+/// The last column of both tables. A file has it only if one of its rows has a value.
 pub(crate) const TAKER_COLUMN: Columns = &[("taker_buy_volume", ColumnType::OptionalDecimal)];
 
 pub(crate) const LAYOUT: Layout = Layout {

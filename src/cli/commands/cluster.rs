@@ -47,8 +47,8 @@ pub enum Verb {
     Recover(recover::Recover),
     /// Take over the workers' data after all nodes were lost without a backup
     Adopt(adopt::Adopt),
-    /// Show the progress of an upgrade, or finalize it
-    Upgrade(upgrade::Upgrade),
+    /// Show the progress of an upgrade
+    Upgrade,
 }
 
 pub async fn run(verb: Verb, host: &Host, context: &mut Context) -> CommandResult {
@@ -66,6 +66,6 @@ pub async fn run(verb: Verb, host: &Host, context: &mut Context) -> CommandResul
         Verb::Restore(args) => restore::run(args, context).await,
         Verb::Recover(args) => recover::run(args, context).await,
         Verb::Adopt(args) => adopt::run(args, context).await,
-        Verb::Upgrade(args) => upgrade::run(args, context).await,
+        Verb::Upgrade => upgrade::run(context).await,
     }
 }

@@ -17,7 +17,6 @@ use cryptorun_core::model::config::edit::Edit;
 use cryptorun_core::model::roster::Roster;
 use cryptorun_core::model::rules::RuleDiff;
 use cryptorun_core::model::users::Role;
-use cryptorun_core::types::feature::UNIVERSE_SINCE;
 use cryptorun_core::wire::{ClusterStatus, RuleAsked, RuleRequest};
 use cryptorun_view::failure::settings_failure;
 use std::path::Path;
@@ -60,7 +59,6 @@ async fn fetch(context: &Context) -> Result<ClusterConfig, Failure> {
 async fn diff_file(file: &Path, host: &Host, context: &Context) -> Result<Vec<Edit>, Failure> {
     let wanted = host.checker.read_cluster_config(file).map_err(settings_failure)?;
     let config = fetch(context).await?;
-    require_cluster_version(&wanted, context).await?;
     let edits = config.edits_to(&wanted.clone().comparable_to(&config)).map_err(|fixed| {
         let lines = fixed.iter().map(|line| format!("\n  {line}")).collect::<String>();
         Failure::usage_hint(
@@ -78,24 +76,6 @@ async fn diff_file(file: &Path, host: &Host, context: &Context) -> Result<Vec<Ed
     // changed.
     let edits: Vec<Edit> = context.client.ask("/v1/config/diff", &wanted).await?;
     Ok(edits.into_iter().map(|edit| edit.with_addresses_of(&wanted)).collect())
-}
-
-/// Refuses a rule, a look-back or liquidity below their cluster version. An older node would ignore these settings.
-async fn require_cluster_version(wanted: &ClusterConfig, context: &Context) -> Result<(), Failure> {
-    let mut listings = wanted.market.scopes.iter();
-    let Some((scope, _)) = listings.find(|(_, it)| it.min_cluster_version() >= UNIVERSE_SINCE)
-    else {
-        return Ok(());
-    };
-    match context.client.get::<ClusterStatus>("/v1/cluster").await?.version {
-        UNIVERSE_SINCE.. => Ok(()),
-        has => Err(Failure::usage_hint(
-            format!(
-                "scopes.{scope}: patterns, lookback and liquidity need cluster version {UNIVERSE_SINCE}; it is {has}"
-            ),
-            "upgrade every host, then run: cryptorun cluster upgrade",
-        )),
-    }
 }
 
 /// Renders edits with one line per changed value.

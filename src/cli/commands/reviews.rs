@@ -3,7 +3,6 @@
 use crate::{CommandResult, Context, Exit, Failure};
 use clap::{Args, Subcommand};
 use cryptorun_core::model::record::Review;
-use cryptorun_core::model::wording::plain;
 use cryptorun_core::wire::ReasonRequest;
 use cryptorun_view::render::text::format_time;
 
@@ -70,7 +69,7 @@ fn format_review(review: &Review) -> String {
             scope.tier, scope.group
         ),
     };
-    format!("{id} {scope} {} {}\n  {next}\n", format_time(at.wall), plain(what))
+    format!("{id} {scope} {} {what}\n  {next}\n", format_time(at.wall))
 }
 
 async fn claim(args: Claim, context: &mut Context) -> CommandResult {

@@ -88,13 +88,8 @@ pub async fn offer_key(
         .print_stderr(format_args!("your signing key is {}; keep it safe", file.path.display()));
     // Offering a key twice is harmless, so the idempotency key is left to a request that follows.
     let client = context.client.clone().with_request(None);
-    match client.change(Method::Post, "/v1/roster/keys", &body).await {
-        Err(Failure::Refused(problem)) if problem.status == 404 => Err(Failure::check_hint(
-            "cannot offer a key: the nodes do not support signed approvals",
-            "upgrade them first; see: cryptorun cluster upgrade",
-        )),
-        other => Ok((body.key, other?)),
-    }
+    let accepted = client.change(Method::Post, "/v1/roster/keys", &body).await?;
+    Ok((body.key, accepted))
 }
 
 /// Formats roles, such as `reader, approver for warm`.

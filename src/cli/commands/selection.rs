@@ -1,7 +1,6 @@
 //! The options that select data from a worker's read API.
 
 use super::copies::connect_to_scope;
-use crate::commands::warm::explain_older_worker;
 use crate::{Context, Failure};
 use bytes::Bytes;
 use clap::Args;
@@ -103,7 +102,7 @@ pub async fn download_rows(
     path: &str,
     context: &mut Context,
 ) -> Result<BoxStream<'static, Result<Bytes, String>>, Failure> {
-    let Download { headers, chunks } = worker.download(path).await.map_err(explain_older_worker)?;
+    let Download { headers, chunks } = worker.download(path).await?;
     let lists = headers.iter().filter(|(name, _)| name == "x-cryptorun-warnings");
     print_warnings(
         lists.flat_map(|(_, list)| list.split(" | ")).filter(|it| !it.is_empty()),

@@ -59,30 +59,13 @@ pub(crate) async fn find_worker(
     }
 }
 
-/// Explains the refusal of a query that this program has validated, which means that the worker does not know a part of
-/// it.
-pub(crate) fn explain_older_worker(failure: Failure) -> Failure {
-    match failure {
-        Failure::Refused(mut problem)
-            if ["malformed_query", "unknown_interval", "unknown_factor"]
-                .contains(&problem.name()) =>
-        {
-            let hint = "if the worker runs an older release, upgrade it, or omit the option that it does not know";
-            problem.hint.get_or_insert_with(|| hint.to_owned());
-            Failure::Refused(problem)
-        }
-        other => other,
-    }
-}
-
 /// Reads a JSON response of many rows. `hint` names another way to get more of them than fit in memory.
 async fn fetch_rows<T: DeserializeOwned>(
     worker: &CliClient,
     path: &str,
     hint: &str,
 ) -> Result<T, Failure> {
-    let (mut parts, mut body) =
-        (worker.download(path).await.map_err(explain_older_worker)?.chunks, Vec::new());
+    let (mut parts, mut body) = (worker.download(path).await?.chunks, Vec::new());
     while let Some(part) = parts.try_next().await.map_err(incomplete_response)? {
         body.extend(part);
         if body.len() > RESPONSE_BYTES_MAX {

@@ -7,7 +7,7 @@ use axum::extract::RawQuery;
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use cryptorun_archive::import::batch::{Group, decode, encode_as_rows};
+use cryptorun_archive::import::batch::{Group, decode};
 use cryptorun_archive::import::candle_batch;
 use cryptorun_archive::imports::{self, ImportKind, ImportStatus};
 use cryptorun_core::wire::{ImportedRows, Problem, SessionStatus};
@@ -247,44 +247,26 @@ fn problem(status: StatusCode, name: &str) -> (StatusCode, Json<Problem>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn released_holder_gets_trades_and_a_failed_import_reports_its_stop() {
+async fn failed_import_reports_its_stop() {
     let folder = tempfile::tempdir().unwrap();
     let (trades, candles) = (folder.path().join("XBTUSD.csv"), folder.path().join("XBTUSD_60.csv"));
     std::fs::write(&trades, "1704067200,5,1\n").unwrap();
     std::fs::write(&candles, "1704067200,5,7,4,6,1.5,3\n").unwrap();
-    for is_released in [true, false] {
-        let import = async move |RawQuery(query): RawQuery, body: Bytes| {
-            if is_released && query.unwrap().contains("will_finish") {
-                return Err(problem(StatusCode::BAD_REQUEST, "malformed_query"));
-            }
-            assert_eq!(body == encode_as_rows(&decode(&body).unwrap()), is_released);
-            Ok(Json([ImportedRows { new: 1, ..ImportedRows::default() }]))
-        };
-        let other = async move || match is_released {
-            true => problem(StatusCode::NOT_FOUND, "not_found"),
-            false => problem(StatusCode::CONFLICT, "other_candle"),
-        };
-        let holder = Router::new().route("/v1/cold/import", post(import)).fallback(other);
-        let cluster = cluster().0.unlisted_node("w2:7410", TestNode::Up(holder));
-        let ran = run(
-            &cluster,
-            &format!(
-                "cryptorun cold import {} {} --source kraken",
-                candles.display(),
-                trades.display()
-            ),
-        )
-        .await;
-        assert!(
-            ran.exit == Exit::Refused && ran.err.contains("the import is incomplete"),
-            "{ran:?}"
-        );
-        assert_eq!(ran.err.contains("older release"), is_released);
-        assert_eq!(
-            cluster.sent_requests().last().unwrap().ends_with("&stopped=true"),
-            !is_released
-        );
-    }
+    let import = async || Json([ImportedRows { new: 1, ..ImportedRows::default() }]);
+    let other = async || problem(StatusCode::CONFLICT, "other_candle");
+    let holder = Router::new().route("/v1/cold/import", post(import)).fallback(other);
+    let cluster = cluster().0.unlisted_node("w2:7410", TestNode::Up(holder));
+    let ran = run(
+        &cluster,
+        &format!(
+            "cryptorun cold import {} {} --source kraken",
+            candles.display(),
+            trades.display()
+        ),
+    )
+    .await;
+    assert!(ran.exit == Exit::Refused && ran.err.contains("the import is incomplete"), "{ran:?}");
+    assert!(cluster.sent_requests().last().unwrap().ends_with("&stopped=true"));
 }
 
 #[tokio::test(start_paused = true)]

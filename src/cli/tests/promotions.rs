@@ -166,7 +166,7 @@ async fn interactive_approval_shows_what_is_being_approved_and_prompts() {
 async fn result_names_a_step_that_failed_after_the_grant() {
     let mut after = completed_promotion();
     let activation = after.steps.iter_mut().find(|it| it.step == Step::Activate).unwrap();
-    activation.state = StepState::Failed { why: "the lease expired".to_owned() };
+    activation.state = StepState::Failed { why: "the lease expired".into() };
     let (cluster, _) = promotion_cluster(promotion(), after);
     let ran = run(&cluster, "cryptorun replication approve P-3 --yes --wait").await;
     assert_contains(&ran.out, "lost 0 · activate failed: the lease expired\n");
@@ -187,7 +187,7 @@ async fn each_outcome_maps_to_its_exit_code() {
     let by = cryptorun_core::model::users::OperatorId("eve".to_owned());
     for (end, exit) in [
         (End::Done, Exit::Done),
-        (End::RolledBack { why: "seal".to_owned() }, Exit::RolledBack),
+        (End::RolledBack { why: "seal".into() }, Exit::RolledBack),
         (End::Denied { by, why: "no".to_owned() }, Exit::Refused),
         (End::Expired, Exit::Refused),
         (End::Void { differences: Vec::new() }, Exit::Refused),

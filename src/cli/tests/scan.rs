@@ -115,26 +115,6 @@ async fn options_become_the_parameters_of_the_api() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn released_worker_is_scanned_and_its_refusal_of_a_filter_is_explained() {
-    let released = async |RawQuery(query): RawQuery| {
-        if query.unwrap_or_default().contains("min_turnover") {
-            let kind = "https://cryptorun.dev/problems/malformed_query".to_owned();
-            let detail = "unknown field `min_turnover`".to_owned();
-            return Err((
-                StatusCode::BAD_REQUEST,
-                Json(Problem { kind, detail, status: 400, ..Problem::default() }),
-            ));
-        }
-        Ok(Json(response(&[row("BTC/USD", 2.0, json!({}))])))
-    };
-    let cluster = cluster(get(released));
-    assert_contains(&run(&cluster, SCAN).await.out, "BTC/USD");
-    let ran = run(&cluster, &format!("{SCAN} --min-turnover 1k")).await;
-    assert_eq!((ran.exit, ran.out.as_str()), (Exit::Usage, ""));
-    assert_contains(&ran.err, "older release");
-}
-
-#[tokio::test(start_paused = true)]
 async fn missing_rows_are_explained() {
     let cluster = cluster(serve(response(&[])));
     let ran = run(&cluster, SCAN).await;

@@ -175,7 +175,7 @@ async fn a_change_of_the_voters_is_requested_and_made_once_approved() {
 
 /// Serves promotion P-3 with a statement in which `from` is replaced by `to`. A signature of another text panics.
 fn with_promotion(cluster: &SigningCluster, user: &str, (from, to): (&str, &str)) -> Router {
-    let shown = Promotion { approvals: [].into(), ..fixtures::promotion() };
+    let shown = Promotion { approvals: Default::default(), ..fixtures::promotion() };
     let request = ProposalId::Promotion(shown.id);
     let mut statement = Statement::new(action::PROMOTE);
     statement.push("request", request);

@@ -82,7 +82,7 @@ fn decode_lookup(reply: &Reply, endpoint: &str) -> KeyLookup {
                 kind: format!("https://cryptorun.dev/problems/{}", refusal.kind()),
                 title: refusal.kind().replace('_', " "),
                 status: 409,
-                detail: refusal.explanation(),
+                detail: refusal.to_string(),
                 predicates: refusal.predicates().to_vec(),
                 ..Problem::default()
             }))))

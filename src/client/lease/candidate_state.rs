@@ -168,10 +168,10 @@ impl CandidateState {
             report.first_visible = work.started.filter(|it| Some(it.0) == held).map(|it| it.1);
             report.last_visible = work.stopped;
             if let Some(state) = work.job {
-                report.set_job(state);
+                report.job = Some(state);
             }
             if let Some(result) = work.job_result {
-                report.set_job_result(result);
+                report.job_result = Some(result);
             }
             if let Some((cause, keeps_failing)) = &work.failure {
                 report.set_program_failure(cause, *keeps_failing && held.is_some());

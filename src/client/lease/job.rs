@@ -9,7 +9,6 @@ use super::{Candidate, LeaseError, Tenure};
 use cryptorun_core::controller::directive::Want;
 use cryptorun_core::model::application::JobState;
 use cryptorun_core::model::job::JobResult;
-use cryptorun_core::types::feature::LIVENESS_SINCE;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Millis;
 use cryptorun_platform::clock::BootTime;
@@ -30,8 +29,6 @@ pub enum Turn {
     Missed,
     /// No node responded in time, for the given reason.
     Unreachable(String),
-    /// The cluster version does not support jobs.
-    Unsupported,
 }
 
 impl Candidate {
@@ -49,12 +46,6 @@ impl Candidate {
         let mut timeout = std::pin::pin!(tokio::time::sleep(wait));
         let mut granted = None;
         loop {
-            if state
-                .directive(&candidate.scope)
-                .is_some_and(|it| it.cluster_version < LIVENESS_SINCE)
-            {
-                return Ok(Turn::Unsupported);
-            }
             if let Some(region) = self.region_that_ran_this_period(started, wait) {
                 candidate.set_job(JobState::Granted);
                 return Ok(Turn::Served(region));

@@ -95,5 +95,5 @@ fn failure_degrades_only_a_holder_and_clears_after_a_move() {
         2,
         Want::Replica { upstream: Some("us-west-2".into()), token: TOKEN.next() },
     );
-    assert_eq!(candidate.scope_report().program_failure(), None);
+    assert_eq!(candidate.scope_report().program_failure, None);
 }

@@ -19,6 +19,7 @@ use crate::session::control::{Answer, Call, CallFailed, Caller, delete, post};
 use crate::session::state::{KnownPeople, SessionState};
 use cryptorun_core::controller::directive::Directive;
 use cryptorun_core::model::command::{Outcome, Renewed};
+use cryptorun_core::model::config::CLUSTER_VERSION;
 use cryptorun_core::model::config::ClusterId;
 use cryptorun_core::model::config::market::{Assignment, AssignmentVersion};
 use cryptorun_core::model::data_act::DataAct;
@@ -31,7 +32,6 @@ use cryptorun_core::model::statement::SignedStatement;
 use cryptorun_core::model::trade_comparison::ComparedTrades;
 use cryptorun_core::model::users::PeopleTable;
 use cryptorun_core::model::worker_key::TlsKeyProof;
-use cryptorun_core::types::feature::LIVENESS_SINCE;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::time::{Millis, Profile, Timing};
 use cryptorun_core::types::token::Token;
@@ -228,7 +228,13 @@ impl SessionClient {
                     (random, WorkerAddresses::default(), Some(scope.clone()))
                 }
             };
-            let request = OpenSessionRequest { boot: format!("{boot:016x}"), addresses, scope };
+            let cluster_version = scope.is_none().then_some(CLUSTER_VERSION);
+            let request = OpenSessionRequest {
+                cluster_version,
+                boot: format!("{boot:016x}"),
+                addresses,
+                scope,
+            };
             match self.commit::<SessionOpened>(post("/v1/sessions", &request), &timing).await {
                 Answer::Done(opened) if opened.renewed.session.boot == boot => {
                     self.state.opened(&opened.renewed, opened.timing, opened.limits);
@@ -259,7 +265,11 @@ impl SessionClient {
                         self.rejection.send_replace(Some(problem.clone()));
                         std::future::pending::<()>().await;
                     }
-                    self.record_open_failure(problem.detail);
+                    self.record_open_failure(match problem.status {
+                    400 => format!("a node cannot read the request; does it run another cluster version? {}", problem.detail),
+                    _ => problem.detail,
+                    });
+                    self.caller.prefer_local_node(); // During an upgrade, another node may have another version.
                 }
                 Answer::NoAnswer(failed) => self.record_open_failure(failed.what),
             }
@@ -309,13 +319,12 @@ impl SessionClient {
     /// then knows that the process survived, and does not count the loss as a crash.
     fn mark_resumed(&self, report: &mut WorkerReport) {
         let mut held = lock(&self.scopes_held_since_session_loss);
-        let is_understood = self.state.has_cluster_version(LIVENESS_SINCE);
-        let Some(held) = held.as_mut().filter(|_| is_understood) else { return };
+        let Some(held) = held.as_mut() else { return };
         for (scope, report) in &mut report.scopes {
             if self.state.holds(scope).is_some() {
                 held.insert(scope.clone());
             } else if !held.contains(scope) {
-                report.set_resumed();
+                report.has_resumed = true;
             }
         }
     }

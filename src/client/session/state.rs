@@ -642,22 +642,6 @@ impl SessionState {
         self.directives.borrow().get(scope).cloned()
     }
 
-    /// Returns whether the whole cluster has at least this version, so that no older program will have to read stored
-    /// data.
-    pub fn has_cluster_version(&self, version: u32) -> bool {
-        self.directives.borrow().values().any(|directive| directive.cluster_version >= version)
-    }
-
-    /// Waits until [`Self::has_cluster_version`] is true for `version`.
-    pub async fn wait_for_cluster_version(&self, version: u32) {
-        let mut directives = self.directives.subscribe();
-        while !self.has_cluster_version(version) {
-            if directives.changed().await.is_err() {
-                std::future::pending::<()>().await;
-            }
-        }
-    }
-
     /// Returns whether the writes under `token` were timestamped in a region whose clock is quarantined as too wrong to
     /// trust.
     pub fn is_misdated(&self, scope: &ScopeId, token: Token) -> bool {

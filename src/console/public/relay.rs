@@ -162,6 +162,6 @@ fn ensure_unchanged(
         return Ok(());
     };
     let differences = shown.ok_or(RelayError::Malformed)?.differences(decision, &snapshot.status);
-    let lines: Vec<String> = differences.iter().map(|it| it.explanation()).collect();
+    let lines: Vec<String> = differences.iter().map(|it| it.change.to_string()).collect();
     if lines.is_empty() { Ok(()) } else { Err(RelayError::FactsChanged(lines.join("; "))) }
 }

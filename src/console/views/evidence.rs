@@ -4,7 +4,6 @@
 use super::widgets::{DisplaySeverity, badge, table};
 use crate::facts::{target_checks, verdict_label, waits_for_writer};
 use cryptorun_core::model::decision::{Decision, Predicate, PredicateName, Verdict};
-use cryptorun_core::model::wording::plain;
 use cryptorun_core::wire::Status;
 use cryptorun_view::render::decision::format_predicate_value;
 use maud::{Markup, html};
@@ -53,8 +52,8 @@ fn conditions_table(id: &str, conditions: &[&Predicate]) -> Markup {
             _ => badge(DisplaySeverity::Warn, "warning"),
         };
         let observed =
-            html! { (format_predicate_value(it)) " " span.muted { "(" (plain(&it.source)) ")" } };
-        vec![html! { (it.name) }, result, observed, html! { (it.required()) }]
+            html! { (format_predicate_value(it)) " " span.muted { "(" (it.source) ")" } };
+        vec![html! { (it.name) }, result, observed, html! { (it.threshold) }]
     };
     table(id, &["Condition", "Result", "Observed", "Needs"], conditions.iter().map(row))
 }

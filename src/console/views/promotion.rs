@@ -12,7 +12,6 @@ use crate::sources::promotions::PromotionSource;
 use cryptorun_core::model::promotion::{
     Promotion, PromotionId, PromotionOutcome, State, StepRecord, StepState,
 };
-use cryptorun_core::model::wording::plain;
 use cryptorun_core::types::time::{LogTime, WallTime};
 use cryptorun_core::wire::PromotionStatus;
 use cryptorun_view::render::promotion::{
@@ -66,7 +65,7 @@ fn row(it: &Promotion) -> Vec<Markup> {
     ]
 }
 
-/// Formats how long writes were paused during a promotion. Below cluster version 5, this time is not recorded if the
+/// Formats how long writes were paused during a promotion. Releases before 0.4.0 did not record this time if the
 /// lease holder was lost.
 fn write_pause(promotion: &Promotion) -> String {
     match promotion.measured.write_pause_ms {
@@ -116,7 +115,7 @@ fn timeline(status: &PromotionStatus, now: LogTime) -> Markup {
     let it = &status.promotion;
     let mut events =
         vec![(it.opened.wall, Good, "requested", format!("by {}: {}", it.requester, reason(it)))];
-    for (user, approval) in &it.approvals {
+    for (user, approval) in it.approvals.iter() {
         let reason =
             approval.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
         events.push((approval.at.wall, Good, "approved", format!("by {user}{reason}")));
@@ -145,17 +144,17 @@ fn timeline(status: &PromotionStatus, now: LogTime) -> Markup {
 
 fn step(record: &StepRecord, period: Option<(LogTime, LogTime)>) -> Markup {
     let (severity, label, note) = match &record.state {
-        StepState::Pending => (Neutral, "pending", ""),
-        StepState::Started => (Busy, "running", ""),
-        StepState::Done { note } => (Good, "done", note.as_str()),
-        StepState::Skipped { why } => (Neutral, "skipped", why.as_str()),
-        StepState::Failed { why } => (Bad, "failed", why.as_str()),
+        StepState::Pending => (Neutral, "pending", String::new()),
+        StepState::Started => (Busy, "running", String::new()),
+        StepState::Done { note } => (Good, "done", note.to_string()),
+        StepState::Skipped { why } => (Neutral, "skipped", why.to_string()),
+        StepState::Failed { why } => (Bad, "failed", why.to_string()),
     };
     let bar = record.started.zip(period).map_or(html! {}, |(started, (first, last))| {
         let (from, to) = (started.log, record.ended.map_or(last, |at| at.log));
         html! { (charts::bar(from.since(first).0, to.since(from).0, last.since(first).0)) span { (to.since(from)) } }
     });
-    let note = html! { (label) @if record.attempt > 1 { " (try " (record.attempt) ")" } @if !note.is_empty() { ": " (plain(note)) } };
+    let note = html! { (label) @if record.attempt > 1 { " (try " (record.attempt) ")" } @if !note.is_empty() { ": " (note) } };
     entry(
         record.started.or(record.ended).map(|at| at.wall),
         severity,

@@ -69,40 +69,36 @@ fn resolved_alert(notice: &NoticeSent, now: WallTime) -> Alert {
     alert(notice, notice.at.min(end), end) // Alertmanager rejects an alert that ends before it starts.
 }
 
-/// Returns the alert's name and severity, which identify the alert together with its subject.
+/// Returns the alert's name and severity, which identify the alert together with its subject. The severities are those
+/// of the Prometheus rules.
 fn name_and_severity(notice: &NoticeSent) -> (&'static str, &'static str) {
-    let (name, legacy_severity) = match notice.event.as_str() {
-        "incident" => ("CryptorunIncident", "critical"),
+    let (page, ticket, info) =
+        (Severity::Page.as_str(), Severity::Ticket.as_str(), Severity::Info.as_str());
+    match notice.event.as_str() {
+        "incident" => ("CryptorunIncident", page),
         "asked" | "expiring" if notice.subject.parse::<RuleId>().is_ok() => {
-            ("CryptorunRuleWaitsForPeople", if notice.urgent { "critical" } else { "info" })
+            ("CryptorunRuleWaitsForPeople", if notice.urgent { page } else { info })
         }
         // A non-urgent approval request gets a low severity, because the incident that caused the request already pages
         // an operator.
-        "asked" if !notice.urgent => ("CryptorunWaitsForPeople", "info"),
-        "asked" | "expiring" => ("CryptorunWaitsForPeople", "critical"),
-        "ended" => ("CryptorunWentWrong", "critical"),
-        "isolated" if !notice.urgent => ("CryptorunRegionCutOff", "info"),
-        "isolated" => ("CryptorunRegionCutOff", "critical"),
-        "still_isolated" => ("CryptorunRegionCutOffForLong", "critical"),
-        "overdue" => ("CryptorunPromotionOverdue", "critical"),
-        "alone" => ("CryptorunMovedAlone", "critical"),
-        "recovery" => ("CryptorunRecoveryWaits", "critical"),
-        "roster_changed" if notice.urgent => ("CryptorunRosterChanged", "critical"),
-        "roster_changed" => ("CryptorunRosterChanged", "info"),
-        "data_changed" => ("CryptorunDataChanged", "info"),
-        "unlisted_worker" => ("CryptorunUnlistedWorker", "warning"),
-        "sign_again" => ("CryptorunSignAgain", "warning"),
-        "renewal_due" => ("CryptorunApproverRenewalDue", "warning"),
-        "removed" => ("CryptorunTargetRemoved", "warning"),
-        "long_pause" => ("CryptorunPausedForLong", "warning"),
-        _ => ("CryptorunNotifyTest", "info"),
-    };
-    // From cluster version 5 on, a notice has a severity, and the alert uses the same severity names as the Prometheus
-    // alerting rules.
-    match (notice.severity, legacy_severity) {
-        (Some(_), "critical") => (name, Severity::Page.as_str()),
-        (Some(_), "warning") => (name, Severity::Ticket.as_str()),
-        _ => (name, legacy_severity),
+        "asked" if !notice.urgent => ("CryptorunWaitsForPeople", info),
+        "asked" | "expiring" => ("CryptorunWaitsForPeople", page),
+        "ended" => ("CryptorunWentWrong", page),
+        "isolated" if !notice.urgent => ("CryptorunRegionCutOff", info),
+        "isolated" => ("CryptorunRegionCutOff", page),
+        "still_isolated" => ("CryptorunRegionCutOffForLong", page),
+        "overdue" => ("CryptorunPromotionOverdue", page),
+        "alone" => ("CryptorunMovedAlone", page),
+        "recovery" => ("CryptorunRecoveryWaits", page),
+        "roster_changed" if notice.urgent => ("CryptorunRosterChanged", page),
+        "roster_changed" => ("CryptorunRosterChanged", info),
+        "data_changed" => ("CryptorunDataChanged", info),
+        "unlisted_worker" => ("CryptorunUnlistedWorker", ticket),
+        "sign_again" => ("CryptorunSignAgain", ticket),
+        "renewal_due" => ("CryptorunApproverRenewalDue", ticket),
+        "removed" => ("CryptorunTargetRemoved", ticket),
+        "long_pause" => ("CryptorunPausedForLong", ticket),
+        _ => ("CryptorunNotifyTest", info),
     }
 }
 

@@ -40,8 +40,7 @@ pub(crate) fn for_driver(notice: &NoticeSent, name: &Name, notify: &Notify) -> N
     let is_opsgenie = |it: &Driver| matches!(it.way, Way::Opsgenie { .. });
     let shares_aliases = notify.drivers.get(name).is_some_and(is_opsgenie)
         && notify.drivers.values().filter(|it| is_opsgenie(it)).count() > 1;
-    // A leader of an older release sends no `pager_key`.
-    let key = if notice.pager_key.is_empty() { &notice.alert } else { &notice.pager_key };
+    let key = &notice.pager_key;
     let pager_key = if shares_aliases { format!("{key}.{name}") } else { key.clone() };
     NoticeSent { pager_key, ..notice.clone() }
 }
@@ -122,7 +121,7 @@ pub(super) fn slack(url: &str, notice: &NoticeSent) -> ServiceRequest {
 fn alert_action(notice: &NoticeSent) -> Option<AlertAction> {
     match notice.severity {
         _ if notice.resolves => Some(AlertAction::Resolve),
-        Some(Severity::Page) => Some(AlertAction::Page),
+        Severity::Page => Some(AlertAction::Page),
         _ => [NoticeEvent::Test, NoticeEvent::Removed]
             .iter()
             .any(|it| notice.event == it.as_str())
@@ -161,19 +160,14 @@ mod tests {
 
     fn paging_notice() -> NoticeSent {
         NoticeSent {
-            severity: Some(Severity::Page),
+            severity: Severity::Page,
             pager_key: "app/a b".to_owned(),
             ..notice("incident")
         }
     }
 
     fn resolving_notice() -> NoticeSent {
-        NoticeSent {
-            resolves: true,
-            urgent: false,
-            severity: Some(Severity::Info),
-            ..paging_notice()
-        }
+        NoticeSent { resolves: true, urgent: false, severity: Severity::Info, ..paging_notice() }
     }
 
     #[test]
@@ -204,7 +198,7 @@ mod tests {
 
     #[test]
     fn pagers_get_no_notice_that_nothing_would_resolve() {
-        let approved = NoticeSent { severity: Some(Severity::Info), ..notice("approved") };
+        let approved = NoticeSent { severity: Severity::Info, ..notice("approved") };
         assert!(pagerduty("u", "k", &approved).is_none());
         assert!(opsgenie("u", "k", &approved).is_none());
     }

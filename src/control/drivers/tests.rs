@@ -3,6 +3,7 @@
 use super::*;
 use crate::tests::world::driver;
 use cryptorun_core::model::config::ClusterId;
+use cryptorun_core::model::severity::Severity;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::ManualClock;
 use std::io::Write as _;
@@ -37,7 +38,7 @@ pub(crate) fn notice(event: &str) -> NoticeSent {
         alert: "P-3".to_owned(),
         pager_key: "P-3".to_owned(),
         resolves: false,
-        severity: None,
+        severity: Severity::Page,
         leads: None,
         audit: None,
     }

@@ -3,10 +3,12 @@
 //! Invariants:
 //!  1. A file can be decoded from its first line, and its records from any full snapshot.
 //!  2. A delta whose base is unknown is skipped, never guessed.
-//!  3. Lines without delta encoding, as older versions wrote them, remain readable.
+//!  3. Deltas are applied to records as they were written. Only the result is converted from an earlier release's form.
 
 use super::{HistoryLine, LineBody, OwnReport, Records, difference};
+use cryptorun_core::migrate::from_json;
 use cryptorun_core::model::promotion::{Promotion, PromotionId};
+use cryptorun_core::model::record::Clock;
 use cryptorun_core::model::report::RegionRecord;
 use cryptorun_core::model::scope::{Scope, ScopeId};
 use cryptorun_core::model::session::{Session, SessionKey};
@@ -18,21 +20,21 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// A delta-encoded line. Exactly one of `report_changes` and `changes` is set.
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize)]
 struct DeltaLine {
     at: WallTime,
     /// The differences from this node's previous report.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     report_changes: Option<Value>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    changes: Option<Box<Changes>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    changes: Option<Box<Changes<Records>>>,
 }
 
 /// Delta-encoded state machine records.
 #[derive(Serialize, Deserialize)]
-struct Changes {
+struct Changes<R> {
     /// Records without an earlier version, stored in full.
-    new: Records,
+    new: R,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     regions: Deltas<RegionName>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -41,6 +43,36 @@ struct Changes {
     scopes: Deltas<ScopeId>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     promotions: Deltas<PromotionId>,
+}
+
+/// [`Records`] as they were written.
+#[derive(Deserialize)]
+struct WrittenRecords {
+    index: u64,
+    whole: bool,
+    clock: Clock,
+    cluster: Option<Value>,
+    #[serde(default)]
+    regions: Vec<Value>,
+    #[serde(default)]
+    sessions: Vec<Value>,
+    #[serde(default)]
+    ended: Vec<SessionKey>,
+    #[serde(default)]
+    scopes: Vec<Value>,
+    #[serde(default)]
+    promotions: Vec<Value>,
+}
+
+/// A line of any kind as it was written.
+#[derive(Deserialize)]
+struct WrittenLine {
+    at: WallTime,
+    report: Option<Value>,
+    report_changes: Option<Value>,
+    late: Option<Box<OwnReport>>,
+    records: Option<WrittenRecords>,
+    changes: Option<Changes<WrittenRecords>>,
 }
 
 /// Each record's differences from its last written version.
@@ -87,39 +119,39 @@ impl DeltaBase {
 
     /// Decodes the next line. Returns `None` if it is truncated or its base is unknown.
     pub fn read(&mut self, bytes: &[u8]) -> Option<HistoryLine> {
-        if !is_delta_line(bytes) {
-            let line = serde_json::from_slice::<HistoryLine>(bytes).ok()?;
-            match &line.what {
-                LineBody::Report(own) => self.last_report = serde_json::to_value(own).ok(),
-                LineBody::Records(records) if records.whole => self.reset_to_snapshot(records),
-                LineBody::Records(records) => self.update_base(records),
-                LineBody::Late(_) => {}
+        let line: WrittenLine = serde_json::from_slice(bytes).ok()?;
+        let at = line.at;
+        let what = match line {
+            WrittenLine { report: Some(own), .. } => {
+                LineBody::Report(Box::deserialize(&*self.last_report.insert(own)).ok()?)
             }
-            return Some(line);
-        }
-        let DeltaLine { at, report_changes, changes } = serde_json::from_slice(bytes).ok()?;
-        let what = match (report_changes, changes) {
-            (Some(delta), _) => {
+            WrittenLine { report_changes: Some(delta), .. } => {
                 let own = self.last_report.as_mut()?;
                 difference::apply(own, delta);
-                LineBody::Report(Box::new(OwnReport::deserialize(&*own).ok()?))
+                LineBody::Report(Box::deserialize(&*own).ok()?)
             }
-            (None, Some(changes)) => LineBody::Records(Box::new(self.apply_deltas(*changes)?)),
-            (None, None) => return None,
+            WrittenLine { late: Some(late), .. } => LineBody::Late(late),
+            WrittenLine { records: Some(new), .. } => {
+                let (regions, sessions, scopes, promotions) = Default::default();
+                LineBody::Records(self.apply_deltas(Changes {
+                    new,
+                    regions,
+                    sessions,
+                    scopes,
+                    promotions,
+                })?)
+            }
+            WrittenLine { changes, .. } => LineBody::Records(self.apply_deltas(changes?)?),
         };
         Some(HistoryLine { at, what })
     }
 
-    fn reset_to_snapshot(&mut self, records: &Records) {
-        let last_report = self.last_report.take();
-        *self = Self { last_report, ..Self::default() };
-        self.update_base(records);
+    fn forget_records(&mut self) {
+        *self = Self { last_report: self.last_report.take(), ..Self::default() };
     }
 
-    fn update_base(&mut self, records: &Records) {
-        for key in &records.ended {
-            self.sessions.0.remove(key);
-        }
+    fn reset_to_snapshot(&mut self, records: &Records) {
+        self.forget_records();
         records.regions.iter().for_each(|it| self.regions.update_base(&it.name, it));
         records.sessions.iter().for_each(|it| self.sessions.update_base(&it.key, it));
         records.scopes.iter().for_each(|it| self.scopes.update_base(&it.id, it));
@@ -128,7 +160,7 @@ impl DeltaBase {
         open.for_each(|it| self.promotions.update_base(&it.id, it));
     }
 
-    fn encode_deltas(&mut self, records: &Records) -> Changes {
+    fn encode_deltas(&mut self, records: &Records) -> Changes<Records> {
         for key in &records.ended {
             self.sessions.0.remove(key);
         }
@@ -140,19 +172,38 @@ impl DeltaBase {
             promotions: self.promotions.extract_deltas(&mut new.promotions, |it| &it.id),
             new,
         };
-        let finished = records.promotions.iter().filter(|promotion| !promotion.is_open());
-        finished.for_each(|promotion| drop(self.promotions.0.remove(&promotion.id)));
+        self.forget_finished(records);
         changes
     }
 
-    fn apply_deltas(&mut self, changes: Changes) -> Option<Records> {
-        let Changes { new: mut records, regions, sessions, scopes, promotions } = changes;
-        self.update_base(&records);
-        records.regions.extend(self.regions.apply_deltas::<RegionRecord>(regions)?);
-        records.sessions.extend(self.sessions.apply_deltas::<Session>(sessions)?);
-        records.scopes.extend(self.scopes.apply_deltas::<Scope>(scopes)?);
-        records.promotions.extend(self.promotions.apply_deltas::<Promotion>(promotions)?);
-        Some(records)
+    fn apply_deltas(&mut self, changes: Changes<WrittenRecords>) -> Option<Box<Records>> {
+        let Changes { new, regions, sessions, scopes, promotions } = changes;
+        if new.whole {
+            self.forget_records();
+        }
+        new.ended.iter().for_each(|key| drop(self.sessions.0.remove(key)));
+        let records = Records {
+            index: new.index,
+            whole: new.whole,
+            clock: new.clock,
+            cluster: new.cluster.map(|it| from_json("Cluster", it)).transpose().ok()?,
+            regions: self.regions.apply_deltas(("RegionRecord", "name"), new.regions, regions)?,
+            sessions: self.sessions.apply_deltas(("Session", "key"), new.sessions, sessions)?,
+            ended: new.ended,
+            scopes: self.scopes.apply_deltas(("Scope", "id"), new.scopes, scopes)?,
+            promotions: self.promotions.apply_deltas(
+                ("Promotion", "id"),
+                new.promotions,
+                promotions,
+            )?,
+        };
+        self.forget_finished(&records);
+        Some(Box::new(records))
+    }
+
+    fn forget_finished(&mut self, records: &Records) {
+        let finished = records.promotions.iter().filter(|promotion| !promotion.is_open());
+        finished.for_each(|promotion| drop(self.promotions.0.remove(&promotion.id)));
     }
 }
 
@@ -165,7 +216,7 @@ impl<K> Default for RecordBases<K> {
     }
 }
 
-impl<K: Ord + Clone> RecordBases<K> {
+impl<K: Ord + Clone + DeserializeOwned> RecordBases<K> {
     fn update_base<T: Serialize>(&mut self, key: &K, record: &T) {
         match serde_json::to_value(record) {
             Ok(value) => drop(self.0.insert(key.clone(), value)),
@@ -192,22 +243,23 @@ impl<K: Ord + Clone> RecordBases<K> {
         deltas
     }
 
-    fn apply_deltas<T: DeserializeOwned>(&mut self, deltas: Deltas<K>) -> Option<Vec<T>> {
-        let whole = |(key, delta)| {
+    /// Returns the new and the changed records of a type, whose field `id` identifies them.
+    fn apply_deltas<T: DeserializeOwned>(
+        &mut self,
+        (name, id): (&str, &str),
+        mut records: Vec<Value>,
+        deltas: Deltas<K>,
+    ) -> Option<Vec<T>> {
+        for record in &records {
+            self.0.insert(K::deserialize(&record[id]).ok()?, record.clone());
+        }
+        for (key, delta) in deltas {
             let record = self.0.get_mut(&key)?;
             difference::apply(record, delta);
-            T::deserialize(&*record).ok()
-        };
-        deltas.into_iter().map(whole).collect()
+            records.push(record.clone());
+        }
+        records.into_iter().map(|record| from_json(name, record).ok()).collect()
     }
-}
-
-/// Returns whether a line is delta-encoded, judging by its first bytes.
-fn is_delta_line(line: &[u8]) -> bool {
-    let rest = line.strip_prefix(b"{\"at\":").unwrap_or_default();
-    let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
-    let keys: [&[u8]; 2] = [super::REPORT_CHANGES_KEY, super::RECORD_CHANGES_KEY];
-    keys.iter().any(|key| rest[digits..].starts_with(key))
 }
 
 #[cfg(test)]

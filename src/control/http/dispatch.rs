@@ -5,9 +5,10 @@
 //! and produce the same responses and metrics. An unusually written URL goes through the router.
 
 use super::HttpState;
-use super::extract::{parse_body, parse_query, read_body};
+use super::extract::{parse_query, read_body};
 use super::reads::scope_response;
 use super::responses::with_request_limits;
+use super::sessions::parse_renewal;
 use crate::caller::Caller;
 use crate::problem::{ApiResult, RequestFailure};
 use crate::routes::route;
@@ -92,7 +93,7 @@ impl Dispatcher {
     ) -> ApiResult<Response> {
         let body = read_body(body).await?;
         let session: SessionKey = session.parse().map_err(RequestFailure::bad_request)?;
-        let (known, request) = (parse_query(uri)?, parse_body(&body)?);
+        let (known, request) = (parse_query(uri)?, parse_renewal(&session, &body)?);
         let response = self.web.service.renew(caller, session, request, known).await?;
         let json = serde_json::to_vec(&response).map_err(RequestFailure::internal)?;
         Ok(([(header::CONTENT_TYPE, "application/json")], json).into_response())

@@ -27,7 +27,7 @@ pub(super) struct ApiCall {
     head: Parts,
     /// The path's only parameter, or an error if the route does not have exactly one.
     parameter: Result<Path<String>, PathRejection>,
-    body: Bytes,
+    pub body: Bytes,
 }
 
 impl FromRequest<HttpState> for ApiCall {

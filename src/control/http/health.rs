@@ -201,6 +201,7 @@ impl Service {
         let leader = self.log().leadership().borrow().leader.is_some();
         let condition = self.log().condition();
         match self.read_machine(|machine, _| machine.cluster().is_some()) {
+            false if self.log().is_upgrading() => (false, crate::problem::UPGRADING),
             false => (false, "waiting to be initialized or to join"),
             true if condition == Some(NodeCondition::Diverged) => {
                 (false, "its history is contradicted")

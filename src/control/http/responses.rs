@@ -120,7 +120,7 @@ pub(super) async fn with_request_limits(
     if let (Some(AccessDenied(why)), Some(identity)) = (denial, identity) {
         // A certificate without a valid identity has no actor to audit.
         if let Ok(caller) = Caller::new(Arc::clone(identity), None) {
-            let actor = web.service.log_actor(&caller);
+            let actor = caller.qualified_actor();
             web.service.record_denial(actor, audit_subject(uri.path()), &why);
         }
     }

@@ -137,6 +137,9 @@ impl HttpState {
     /// Checks that the peer may call `route`, and returns it as a caller. Every API request passes this check.
     pub(super) fn admit(&self, peer: &Peer, route: &Route) -> ApiResult<Caller> {
         let caller = Caller::of(peer)?;
+        if self.service.log().is_upgrading() {
+            return Err(RequestFailure::upgrading());
+        }
         if route.is_leader_only {
             self.service.require_leader()?;
         }

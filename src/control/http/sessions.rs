@@ -3,13 +3,17 @@
 
 use super::{ApiCall, HttpState, Json, JsonResult};
 use crate::caller::Caller;
+use crate::http::extract::parse_body;
 use crate::problem::ApiResult;
+use crate::problem::RequestFailure;
 use crate::routes::{Route, route};
 use crate::service::KnownVersions;
 use axum::extract::State;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use cryptorun_core::model::config::market::Assignment;
+use cryptorun_core::model::session::SessionKey;
+use cryptorun_core::wire::RenewRequest;
 use cryptorun_core::wire::{Accepted, RenewAnswer, SessionOpened, SessionStatus};
 use futures_util::{Stream, StreamExt};
 use std::convert::Infallible;
@@ -30,7 +34,19 @@ pub(super) async fn open(call: ApiCall) -> JsonResult<SessionOpened> {
 
 pub(super) async fn renew(call: ApiCall) -> JsonResult<RenewAnswer> {
     let (session, known) = (call.id()?, call.query::<KnownVersions>()?);
-    call.service.renew(&call.caller, session, call.body()?, known).await.map(Json)
+    let request = parse_renewal(&session, &call.body)?;
+    call.service.renew(&call.caller, session, request, known).await.map(Json)
+}
+
+/// Parses a renewal. An application is built with the client of any release, so its report may have an earlier form.
+pub(super) fn parse_renewal(session: &SessionKey, body: &[u8]) -> ApiResult<RenewRequest> {
+    let mut request: RenewRequest = parse_body(body)?;
+    if !session.is_worker() {
+        let report = parse_body::<serde_json::Value>(body)?["report"].take();
+        request.report = cryptorun_core::migrate::from_json("WorkerReport", report)
+            .map_err(RequestFailure::bad_request)?;
+    }
+    Ok(request)
 }
 
 pub(super) async fn release(call: ApiCall) -> JsonResult<Accepted> {

@@ -13,7 +13,6 @@ use cryptorun_core::controller::incident::{has_unpaged_effects, incidents};
 use cryptorun_core::machine::notify::incidents::{incident_page, resolution_notice};
 use cryptorun_core::model::incident::{IncidentRecord, OpenIncident};
 use cryptorun_core::model::notify::Notice;
-use cryptorun_core::types::feature::INCIDENTS_SINCE;
 use cryptorun_core::types::name::Name;
 use cryptorun_core::types::time::{Millis, Stamp};
 use cryptorun_core::wire::NoticeSent;
@@ -132,8 +131,8 @@ fn confirmed_quorum_loss(service: &Service) -> Option<IncidentRecord> {
     let waited = Millis(lasting.0.saturating_sub(LEADER_HEAD_START.0));
     let (local, opened) = (service.local_view(), now(service));
     service.read_machine(|machine, _| {
-        let is_due = machine.has_cluster_version(INCIDENTS_SINCE)
-            && is_quorum_loss_pageable(machine, &local.region, waited);
+        let is_due =
+            machine.cluster().is_some() && is_quorum_loss_pageable(machine, &local.region, waited);
         let found =
             is_due.then(|| incidents(machine, &diagnoses(machine, Some(lasting)), &local))?;
         let (mut opening, began) = (OpenIncident::of(found.first()?), opened.earlier(lasting));

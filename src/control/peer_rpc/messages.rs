@@ -1,16 +1,14 @@
-//! The messages between nodes, and their encoding.
-//!
-//! A message is a version byte followed by JSON. From cluster version 3 on, a proposal has a different version byte and
-//! its command is encoded as in the log, because the JSON form of a command depends on its field and variant names.
+//! The messages between nodes. They are encoded as commands are in the log: as MessagePack with named fields.
 
 use crate::history::OwnReport;
 use crate::log::{Committed, ProposeError};
 use crate::problem::{ApiResult, RequestFailure};
 use bytes::Bytes;
-use cryptorun_core::model::command::{Command, CommandResult, codec};
+use cryptorun_core::model::command::{Command, CommandResult};
 use cryptorun_core::model::config::ClusterId;
 use cryptorun_core::model::record::RequestKey;
 use cryptorun_core::model::users::Actor;
+use cryptorun_core::types::codec::put_named;
 use cryptorun_core::types::name::Name;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
@@ -18,12 +16,6 @@ use cryptorun_core::types::time::{LogTime, Millis, Stamp, WallTime};
 use cryptorun_core::wire::{Credentials, NodeStatus, NoticeSent, Versions};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
-
-/// The version byte of a JSON message.
-const VERSION: u8 = 1;
-/// The version byte of a binary proposal. It is followed by the length of [`Head`] as a `u32`, the head as JSON, and
-/// the command in the log's encoding.
-const PROPOSAL_VERSION: u8 = 2;
 
 /// A message to another node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -158,11 +150,9 @@ pub struct Hello {
     /// The node's cluster, or `None` before initialization.
     pub cluster: Option<ClusterId>,
     /// The id of the node's disk.
-    #[serde(default)]
     pub disk: Option<u64>,
-    /// The cluster versions that the node supports.
-    #[serde(default)]
-    pub versions: Versions,
+    /// Whether the node has an earlier release's state that the cluster has not taken over yet.
+    pub is_upgrading: bool,
 }
 
 impl PeerReply {
@@ -202,75 +192,9 @@ impl From<ProposeError> for ForwardError {
     }
 }
 
-/// The part of a proposal that precedes its command.
-#[derive(Serialize, Deserialize)]
-struct Head<'a> {
-    actor: Cow<'a, Actor>,
-    request: Cow<'a, Option<RequestKey>>,
-}
-
-/// The reason why a message from another node cannot be decoded.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum MessageError {
-    #[error("an empty message")]
-    Empty,
-    #[error("message version {0} is not known here")]
-    UnknownVersion(u8),
-    #[error("a truncated proposal")]
-    Truncated,
-    #[error(transparent)]
-    Json(#[from] serde_json::Error),
-    #[error(transparent)]
-    Command(Box<dyn std::error::Error + Send + Sync>),
-}
-
-impl Propose {
-    pub(crate) fn encode(&self) -> ApiResult<Bytes> {
-        let head =
-            Head { actor: Cow::Borrowed(&self.actor), request: Cow::Borrowed(&self.request) };
-        let head = serde_json::to_vec(&head).map_err(encode_error)?;
-        let command = codec::encode(&self.command).map_err(encode_error)?;
-        let length = u32::try_from(head.len()).map_err(encode_error)?;
-        Ok([&[PROPOSAL_VERSION], &length.to_le_bytes()[..], &head, &command].concat().into())
-    }
-
-    /// Decodes the bytes after the version byte.
-    fn decode(bytes: &[u8]) -> Result<Self, MessageError> {
-        let (length, rest) = bytes.split_first_chunk().ok_or(MessageError::Truncated)?;
-        let length = usize::try_from(u32::from_le_bytes(*length)).unwrap_or(usize::MAX);
-        let (head, command) = rest.split_at_checked(length).ok_or(MessageError::Truncated)?;
-        let head: Head<'_> = serde_json::from_slice(head)?;
-        let command =
-            codec::decode(command).map_err(|error| MessageError::Command(error.into()))?;
-        Ok(Self { actor: head.actor.into_owned(), request: head.request.into_owned(), command })
-    }
-}
-
-impl PeerRequest {
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, MessageError> {
-        match bytes.split_first() {
-            Some((&PROPOSAL_VERSION, proposal)) => {
-                Propose::decode(proposal).map(|it| Self::Propose(Box::new(it)))
-            }
-            _ => decode(bytes),
-        }
-    }
-}
-
 pub(crate) fn encode<T: Serialize>(message: &T) -> ApiResult<Bytes> {
-    let mut bytes = vec![VERSION];
-    serde_json::to_writer(&mut bytes, message).map_err(encode_error)?;
+    let mut bytes = Vec::new();
+    put_named(&mut bytes, message)
+        .map_err(|error| RequestFailure::internal(format!("cannot encode a message: {error}")))?;
     Ok(bytes.into())
-}
-
-fn encode_error(error: impl std::fmt::Display) -> RequestFailure {
-    RequestFailure::internal(format!("cannot encode a message: {error}"))
-}
-
-pub(super) fn decode<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> Result<T, MessageError> {
-    match bytes.split_first() {
-        Some((&VERSION, json)) => Ok(serde_json::from_slice(json)?),
-        Some((version, _)) => Err(MessageError::UnknownVersion(*version)),
-        None => Err(MessageError::Empty),
-    }
 }

@@ -1,6 +1,6 @@
 //! Cluster backup and restore.
 //!
-//! A backup encodes its records as the log does, so any version that can read the log can read the backup. Like
+//! A backup encodes its records as the log does, and those of an earlier release are converted as they arrive. Like
 //! initialization, a restore may be sent to any node with an empty disk. That node waits for the others, starts Raft
 //! and proposes the backup in parts.
 
@@ -12,6 +12,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::{Command, Outcome};
+use cryptorun_core::model::config::CLUSTER_VERSION;
 use cryptorun_core::model::record::Record;
 use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::restore::{Act, Begin, Finish, NodeAddress, Progress, Restore};
@@ -42,6 +43,12 @@ impl Service {
     pub async fn restore(&self, caller: &Caller, request: RestoreRequest) -> ApiResult<Accepted> {
         self.require_uninitialized()?;
         let begin = decode_begin(&request.begin)?;
+        if begin.cluster.version > CLUSTER_VERSION {
+            return Err(RequestFailure::conflict(format!(
+                "the backup needs cluster version {}, and this release has {CLUSTER_VERSION}",
+                begin.cluster.version
+            )));
+        }
         let person = begin.cluster.config.people.get(caller.require_user(Role::Admin)?);
         if !person.is_some_and(|person| person.has_global_role(Role::Admin)) {
             return Err(RequestFailure::not_allowed(&caller.actor, Role::Admin));
@@ -55,13 +62,6 @@ impl Service {
             )));
         }
         let initial = self.gather_voters(&addresses).await?;
-        let needs = begin.cluster.version;
-        if initial.version < needs {
-            return Err(RequestFailure::conflict(format!(
-                "the backup needs cluster version {needs}, and a node supports only up to {}",
-                initial.version
-            )));
-        }
         self.start_raft(&initial).await?;
         // A repeated request resumes the restore in progress.
         let next = self.read_machine(|machine, _| {
@@ -189,7 +189,7 @@ fn decode_record(text: &str) -> ApiResult<Record> {
         RequestFailure::bad_request(format!("a record of the backup cannot be read: {why}"))
     };
     let bytes = STANDARD.decode(text).map_err(|error| bad(error.to_string()))?;
-    record::decode(&bytes).map_err(|error| bad(error.to_string()))
+    cryptorun_raft::migrate::decode_record(&bytes).map_err(|error| bad(error.to_string()))
 }
 
 fn decode_begin(texts: &[String]) -> ApiResult<Begin> {

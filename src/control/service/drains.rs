@@ -31,7 +31,7 @@ impl Service {
             let refusal = span
                 .filter(|_| drain.is_none())
                 .and_then(|span| machine.may_drain(&region, span).err());
-            Ok(DrainStatus { region, drain, moves, refusal: refusal.map(|it| it.explanation()) })
+            Ok(DrainStatus { region, drain, moves, refusal: refusal.map(|it| it.to_string()) })
         })
     }
 

@@ -5,7 +5,6 @@ use crate::service::Service;
 use cryptorun_core::model::command::Command;
 use cryptorun_core::model::user_certificate::UserCertificate;
 use cryptorun_core::model::users::{Actor, OperatorId};
-use cryptorun_core::types::feature::AUTHORITY_NOTICES_SINCE;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{Credentials, Expiry, NodeCredentials, Presented};
 use cryptorun_platform::https::{HttpsClient, HttpsRequest};
@@ -77,8 +76,7 @@ async fn record_approvers(service: &Service, nodes: &[NodeCredentials]) {
     let latest: BTreeMap<_, _> = seen.into_iter().map(|it| (it.user.clone(), it)).collect();
     for certificate in latest.into_values().filter(|_| service.require_leader().is_ok()) {
         let is_new = service.read_machine(|machine, _| {
-            machine.has_cluster_version(AUTHORITY_NOTICES_SINCE)
-                && machine.is_new_certificate(&certificate)
+            machine.cluster().is_some() && machine.is_new_certificate(&certificate)
         });
         if is_new {
             let (node, record) =

@@ -9,13 +9,12 @@ use crate::authz::authorize;
 use crate::caller::Caller;
 use crate::log::Member;
 use crate::peer_rpc::{self, Hello, PeerReply, PeerRequest};
+use crate::problem::UPGRADING;
 use crate::problem::{ApiResult, RequestFailure};
-use cryptorun_core::model::command::signing::InitializeSigned;
-use cryptorun_core::model::command::{Command, Found, Initialize, SetClusterVersion};
-use cryptorun_core::model::config::{CLUSTER_VERSION_MIN, ClusterConfig, ClusterId, RegionConfig};
+use cryptorun_core::model::command::{Command, Initialize};
+use cryptorun_core::model::config::{ClusterConfig, ClusterId, RegionConfig};
 use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::restore::NodeAddress;
-use cryptorun_core::types::feature::SIGNED_APPROVALS_SINCE;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{Accepted, InitRequest, Versions};
 use cryptorun_platform::boxed;
@@ -35,8 +34,6 @@ pub(super) struct InitialVoters {
     pub voters: BTreeMap<u64, Member>,
     /// Whether an earlier attempt has already started Raft.
     pub started: bool,
-    /// The highest cluster version that all voters support.
-    pub version: u32,
 }
 
 impl Service {
@@ -45,43 +42,18 @@ impl Service {
     pub async fn init(&self, caller: &Caller, request: InitRequest) -> ApiResult<Accepted> {
         let InitRequest { expect, config, signing_key } = request;
         self.require_uninitialized()?;
-        let cluster = Found { id: self.generate_cluster_id(), config: config.clone() };
-        let found = Command::Found(cluster.clone());
-        self.read_machine(|machine, _| authorize(machine, &caller.actor, &found))?;
+        let (id, key) = (self.generate_cluster_id(), signing_key.clone());
+        let initialize = Command::Initialize(Initialize { id, config: config.clone(), key });
+        self.read_machine(|machine, _| authorize(machine, &caller.actor, &initialize))?;
         self.check_initial_config(&config, expect)?;
         signing_key.iter().try_for_each(check_signing_key)?;
         if self.log().is_empty() {
             self.ensure_peers_are_uninitialized().await?;
         }
         let initial = self.gather_voters(&node_addresses(&config)).await?;
-        let version = initial.version;
-        if version < config.min_cluster_version() {
-            let why = "a node runs an older program that cannot replicate symbols or application scopes; upgrade it first";
-            return Err(RequestFailure::conflict(why));
-        }
-        if signing_key.is_some() && version < SIGNED_APPROVALS_SINCE {
-            let why = "a node runs an older program that cannot verify signed approvals; upgrade it first";
-            return Err(RequestFailure::conflict(why));
-        }
         self.start_raft(&initial).await?;
-        let init = Initialize { cluster, version };
-        let initialize = match signing_key {
-            Some(key) => Command::InitializeSigned(InitializeSigned { init, key }),
-            None => Command::Initialize(init),
-        };
-        let accepted = if initialize.min_cluster_version() <= version {
-            self.submit_after_first_election(caller, initialize).await?
-        } else {
-            // A node runs an older release that does not know `Initialize`, so create the cluster and raise its version
-            // in two separate commits. No worker may open a session between the two.
-            let done = self.submit_after_first_election(caller, found).await?;
-            if version > CLUSTER_VERSION_MIN {
-                let upgrade = Command::SetClusterVersion(SetClusterVersion { version });
-                self.submit_after_first_election(caller, upgrade).await?;
-            }
-            done
-        };
-        tracing::info!(name = config.name, index = accepted.index, version, "cluster initialized");
+        let accepted = self.submit_after_first_election(caller, initialize).await?;
+        tracing::info!(name = config.name, index = accepted.index, "cluster initialized");
         Ok(accepted)
     }
 
@@ -144,16 +116,20 @@ impl Service {
         &self,
         addresses: &[NodeAddress],
     ) -> ApiResult<InitialVoters> {
-        let mut initial = InitialVoters {
-            voters: BTreeMap::new(),
-            started: !self.log().is_empty(),
-            version: Versions::OWN.max,
-        };
+        let mut initial =
+            InitialVoters { voters: BTreeMap::new(), started: !self.log().is_empty() };
         let gathering = async {
             for address in addresses {
                 let hello = self.wait_for_hello(address.node).await;
                 if let Some(cluster) = hello.cluster {
                     return Err(Refusal::AlreadyFounded { id: cluster }.into());
+                }
+                if hello.is_upgrading {
+                    let why = format!(
+                        "node {} has the state of an existing cluster, and is {UPGRADING}",
+                        hello.node
+                    );
+                    return Err(RequestFailure::conflict(why));
                 }
                 if hello.region != address.region || hello.node != address.node {
                     return Err(RequestFailure::bad_request(format!(
@@ -162,7 +138,6 @@ impl Service {
                     )));
                 }
                 initial.started |= !hello.empty;
-                initial.version = initial.version.min(hello.versions.max);
                 initial.voters.insert(address.node, member(address, &hello));
             }
             Ok::<(), RequestFailure>(())
@@ -202,7 +177,7 @@ impl Service {
         }
     }
 
-    /// Returns this node's identity, disk state and supported versions.
+    /// Returns this node's identity and disk state.
     pub(crate) fn hello(&self) -> Hello {
         Hello {
             node: self.log().node(),
@@ -211,7 +186,7 @@ impl Service {
             empty: self.log().is_empty(),
             cluster: self.cluster_id(),
             disk: self.log().disk_id(),
-            versions: Versions::OWN,
+            is_upgrading: self.log().is_upgrading(),
         }
     }
 }

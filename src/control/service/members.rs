@@ -182,7 +182,6 @@ impl Service {
                 address.region
             )));
         }
-        self.check_version_supported(&hello)?;
         if !is_resuming {
             self.log().add_learner(address.node, member(address, &hello)).await?;
         }
@@ -202,17 +201,6 @@ impl Service {
                 CONNECT_TIMEOUT.as_secs()
             ))
         })
-    }
-
-    fn check_version_supported(&self, hello: &Hello) -> ApiResult<()> {
-        let version = self.read_machine(|machine, _| machine.cluster().map_or(0, |c| c.version));
-        let Hello { node, versions: Versions { min, max }, .. } = *hello;
-        if (min..=max).contains(&version) {
-            return Ok(());
-        }
-        Err(RequestFailure::conflict(format!(
-            "node {node} supports cluster versions {min} to {max}, and this cluster is at {version}"
-        )))
     }
 
     async fn wait_until_caught_up(&self, node: u64) -> ApiResult<()> {

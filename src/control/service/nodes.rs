@@ -51,7 +51,7 @@ impl Service {
             last_term: positions.last.0,
             quorum_lost: log.quorum_lost_for(),
             no_space: log.disk_full_message(),
-            condition: condition.and_then(NodeCondition::for_older_programs),
+            condition: condition.filter(|it| !it.counts_as_voter()),
             problem: condition.map(describe),
             unusable_drivers: self.unusable_drivers(),
             wall: deps.platform.clock.wall(),
@@ -140,7 +140,7 @@ impl Service {
         )
         .await
         {
-            Ok(PeerReply::Hello(hello)) => hello.cluster.is_some(),
+            Ok(PeerReply::Hello(hello)) => hello.cluster.is_some() || hello.is_upgrading,
             other => matches!(other, Err(CallError::Refused(_))),
         };
         if join_all(self.deps().peers.keys().map(is_member)).await.contains(&true) {
@@ -181,27 +181,5 @@ impl Service {
             PeerReply::Failed(error) => Err(PeerQueryError::Failed(error)),
             reply => Ok(reply),
         }
-    }
-
-    /// Checks that every member supports cluster `version`. An unreachable member fails the check.
-    pub(super) async fn check_all_nodes_support(&self, version: u32) -> ApiResult<()> {
-        let members = self.log().members();
-        let hellos = join_all(members.iter().map(|member| self.request_hello(member.node))).await;
-        let mut problems = Vec::new();
-        for (member, hello) in members.iter().zip(hellos) {
-            let problem = match hello.map(|hello| hello.versions) {
-                Some(Versions { min, max }) if (min..=max).contains(&version) => continue,
-                Some(Versions { min, max }) => format!("supports versions {min} to {max}"),
-                None => "does not answer".to_owned(),
-            };
-            problems.push(format!("node {} in {} {problem}", member.node, member.member.region));
-        }
-        if problems.is_empty() {
-            return Ok(());
-        }
-        let problems = problems.join("; ");
-        Err(RequestFailure::conflict(format!(
-            "not every node is ready for version {version}: {problems}"
-        )))
     }
 }

@@ -86,10 +86,7 @@ impl Service {
                     drop(self.deps().platform.spawn.spawn("test-alert", Box::pin(resolve)));
                 }
                 let call = CallKey { notice: notice.key.clone(), driver: name.clone() };
-                let failed = describe_failures(
-                    &results,
-                    Some("the node does not respond, or runs an older program"),
-                );
+                let failed = describe_failures(&results, Some("the node does not respond"));
                 let delivered =
                     results.into_iter().filter(|(_, it)| matches!(it, NodeResult::Delivered));
                 let delivered_by = delivered.map(|(region, _)| region).collect();

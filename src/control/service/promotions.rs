@@ -13,9 +13,11 @@ use cryptorun_core::model::command::{
 };
 use cryptorun_core::model::drill::DrillPlan;
 use cryptorun_core::model::promotion::{Kind, PromotionId};
+use cryptorun_core::model::refusal::Operation;
 use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::rules::RuleDiff;
 use cryptorun_core::model::scope::{PAUSE_MAX, ScopeId, Tier};
+use cryptorun_core::model::statement::ProposalId;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Millis;
@@ -126,8 +128,7 @@ impl Service {
         promotion: PromotionId,
         request: ReasonRequest,
     ) -> ApiResult<Accepted> {
-        let reason =
-            self.require_reason(request, &format!("a break-glass approval of {promotion}"))?;
+        let reason = self.require_reason(request, Operation::BreakGlass { promotion })?;
         let certificate = caller.certificate.as_deref().map(str::to_owned);
         let command = Command::BreakGlass(BreakGlass { promotion, reason, certificate });
         self.submit(caller, key, command).await
@@ -141,13 +142,17 @@ impl Service {
         promotion: PromotionId,
         request: ReasonRequest,
     ) -> ApiResult<Accepted> {
-        let reason = self.require_reason(request, &format!("reviewing {promotion}"))?;
+        let reason = self.require_reason(request, Operation::ReviewGlass { promotion })?;
         let command = Command::ReviewGlass(ReviewGlass { promotion, reason });
         self.submit(caller, key, command).await
     }
 
     /// Returns the request's reason. Fails if it is blank or too long, or if this node is not the leader.
-    pub(super) fn require_reason(&self, request: ReasonRequest, action: &str) -> ApiResult<String> {
+    pub(super) fn require_reason(
+        &self,
+        request: ReasonRequest,
+        action: Operation,
+    ) -> ApiResult<String> {
         self.require_leader()?;
         let reason = request.reason.unwrap_or_default();
         check_required_reason(&reason, action)?;
@@ -162,7 +167,10 @@ impl Service {
         promotion: PromotionId,
         request: ReasonRequest,
     ) -> ApiResult<Accepted> {
-        let reason = self.require_reason(request, &format!("denying {promotion}"))?;
+        let reason = self.require_reason(
+            request,
+            Operation::Deny { request: ProposalId::Promotion(promotion) },
+        )?;
         self.submit(caller, key, Command::Deny(Deny { promotion, reason })).await
     }
 
@@ -183,7 +191,7 @@ impl Service {
         key: Option<&str>,
         request: PauseRequest,
     ) -> ApiResult<Accepted> {
-        check_required_reason(&request.reason, "a pause")?;
+        check_required_reason(&request.reason, Operation::PauseScopes)?;
         let span = Millis(request.for_ms);
         if span == Millis::ZERO || span > PAUSE_MAX {
             return Err(RequestFailure::bad_request(format!(
@@ -226,7 +234,8 @@ fn command(
     }
     let Some(at) = at else {
         let MoveRequest { kind, scope, to, .. } = proposed;
-        let request = RequestPromotion { kind, scope, from, to, reason, plan };
+        let request =
+            RequestPromotion { kind, scope, from, to, reason: reason.map(Into::into), plan };
         return Ok(Command::RequestPromotion(request));
     };
     if proposed.kind != Kind::Switchover {
@@ -274,14 +283,14 @@ fn check_plan_hash(named: &str, current: Hash) -> ApiResult<Hash> {
     if current.to_string().starts_with(&named.to_ascii_lowercase()) {
         return Ok(current);
     }
-    Err(Refusal::PlanChanged { named: named.to_owned(), current: current.short() }.into())
+    Err(Refusal::PlanChanged { named: named.to_owned(), current }.into())
 }
 
 /// Rejects a blank or overlong reason for `action`.
-pub(super) fn check_required_reason(reason: &str, action: &str) -> ApiResult<()> {
+pub(super) fn check_required_reason(reason: &str, action: Operation) -> ApiResult<()> {
     check_reason_length(Some(reason))?;
     if reason.trim().is_empty() {
-        return Err(Refusal::ReasonMissing { what: action.to_owned() }.into());
+        return Err(Refusal::ReasonMissing { what: action }.into());
     }
     Ok(())
 }

@@ -142,8 +142,8 @@ impl Service {
                 machine.scopes().contains_key(*id) || machine.retired_scopes().contains_key(*id)
             };
             if let Some(scope) = scope.filter(|id| !is_known(id)).cloned() {
-                let known: Vec<String> = machine.scopes().keys().map(ToString::to_string).collect();
-                return Err(Refusal::NoScope { scope, known: known.join(", ") }.into());
+                let known = machine.scopes().keys().cloned().collect();
+                return Err(Refusal::NoScope { scope, known }.into());
             }
             Ok(universe_status(machine, scope, membership))
         })

@@ -8,6 +8,7 @@ use cryptorun_core::controller::dry_run;
 use cryptorun_core::controller::region_failover::plan;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::{Approve, Command, Outcome, RequestPromotion};
+use cryptorun_core::model::refusal::Operation;
 use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::users::OperatorId;
 use cryptorun_core::types::region::RegionName;
@@ -37,7 +38,7 @@ impl Service {
         request: RegionFailoverRequest,
     ) -> ApiResult<Accepted> {
         self.require_leader()?;
-        check_required_reason(&request.reason, "a region's failover")?;
+        check_required_reason(&request.reason, Operation::FailOver { region: region.into() })?;
         let mut index = self.prepare_read(ReadQuery::default()).await?.index;
         let commands = self.read_machine(|machine, _| {
             failover_commands(machine, caller, &resolve_region(machine, region)?, &request)
@@ -73,7 +74,7 @@ fn failover_commands(
         let is_replaced = seen.promotion.is_some() && seen.promotion != target.promotion;
         if is_replaced || (&seen.to, seen.kind, seen.plan) != (&target.to, target.kind, target.plan)
         {
-            let (named, current) = (seen.plan.short(), target.plan.short());
+            let (named, current) = (seen.plan.short(), target.plan);
             return Err(Refusal::PlanChanged { named, current }.into());
         }
         let command = match target.promotion {
@@ -89,7 +90,7 @@ fn failover_commands(
                 scope: current.scope,
                 from: None,
                 to: target.to,
-                reason: reason.clone(),
+                reason: reason.clone().map(Into::into),
                 plan: Some(target.plan),
             }),
         };

@@ -15,6 +15,7 @@ use cryptorun_core::model::command::{
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::config::edit::Edit;
 use cryptorun_core::model::config::redacted::Secrets;
+use cryptorun_core::model::refusal::Operation;
 use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::rules::{RuleChange, RuleDiff, RuleId};
 use cryptorun_core::model::statement::ProposalId;
@@ -67,7 +68,7 @@ impl Service {
         })
     }
 
-    /// Handles `POST /v1/rules`. Leader only; before an upgrade, it checks the versions that the members support.
+    /// Handles `POST /v1/rules`. Leader only.
     pub async fn propose_rule(
         &self,
         caller: &Caller,
@@ -82,12 +83,6 @@ impl Service {
         }
         check_reason_length(request.reason.as_deref())?;
         let change = match request.change {
-            RuleAsked::ClusterVersion { to } => {
-                self.check_all_nodes_support(to).await?;
-                let from =
-                    self.read_machine(|machine, _| machine.cluster().map_or(0, |c| c.version));
-                RuleDiff::ClusterVersion { from, to }
-            }
             RuleAsked::Configuration { edits } => {
                 let edits = self.read_machine(|machine, _| {
                     let config = &machine.cluster().ok_or(Refusal::NotFounded)?.config;
@@ -143,7 +138,8 @@ impl Service {
         rule: RuleId,
         request: ReasonRequest,
     ) -> ApiResult<Accepted> {
-        let reason = self.require_reason(request, &format!("denying {rule}"))?;
+        let reason =
+            self.require_reason(request, Operation::Deny { request: ProposalId::Rule(rule) })?;
         self.submit(caller, key, Command::DenyRules(DenyRules { rule, reason })).await
     }
 
@@ -177,7 +173,6 @@ impl Service {
         let change =
             self.read_machine(|machine, _| machine.rules().get(&id).map(|r| r.change.clone()));
         match change {
-            Some(RuleDiff::ClusterVersion { to, .. }) => self.check_all_nodes_support(to).await,
             Some(RuleDiff::Configuration { edits }) => self.check_removed_regions(&edits),
             _ => Ok(()),
         }

@@ -11,6 +11,7 @@ use cryptorun_core::model::command::{
     AuditDataAct, Command, CompareTrades, EndSession, Handover, OpenSession, Outcome,
     RecordUniverse, Release, Renew, Renewed,
 };
+use cryptorun_core::model::config::CLUSTER_VERSION;
 use cryptorun_core::model::config::market::{Assignment, AssignmentVersion};
 use cryptorun_core::model::data_act::DataAct;
 use cryptorun_core::model::node_condition::NodeCondition;
@@ -59,6 +60,11 @@ impl Service {
     ) -> ApiResult<SessionOpened> {
         let boot = u64::from_str_radix(&request.boot, 16).ok().filter(|_| request.boot.len() == 16);
         let session = match (&caller.actor, &request.scope) {
+            (Actor::Worker(id), None) if request.cluster_version != Some(CLUSTER_VERSION) => {
+                return Err(RequestFailure::conflict(format!(
+                    "this node has cluster version {CLUSTER_VERSION}, and worker {id} has another; upgrade its host"
+                )));
+            }
             (Actor::Worker(id), None) => SessionKey { worker: id.as_str().into(), boot: 0 },
             (Actor::Service(name), Some(scope)) if scope.is_application() => {
                 // This node may not have applied a new scope or grant yet.
@@ -262,7 +268,7 @@ impl Service {
                 let why = format!("session {session} belongs to another region's {owner}");
                 return Err(RequestFailure::forbidden(why));
             }
-            None => return Err(Refusal::NoSession { session: session.to_string() }.into()),
+            None => return Err(Refusal::NoSession { session }.into()),
         }
         let (tx, rx) = mpsc::channel(DIRECTIVES_CHANNEL_CAPACITY);
         let log = Arc::clone(&self.deps().log);

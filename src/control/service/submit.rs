@@ -12,7 +12,6 @@ use cryptorun_core::model::record::RequestKey;
 use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::session::worker_name;
 use cryptorun_core::model::users::Actor;
-use cryptorun_core::types::feature::{COMMAND_ENCODING_SINCE, SEVERAL_WORKERS_SINCE};
 use cryptorun_core::wire::Accepted;
 use cryptorun_platform::boxed;
 use serde::Serialize;
@@ -34,26 +33,10 @@ impl Service {
     ) -> ApiResult<Accepted> {
         self.ensure_not_diverged()?;
         let request = key.map(|key| request_key(caller, key)).transpose()?;
-        let actor = self.read_machine(|machine, _| {
-            let candidate = application_actor(caller, &command);
-            let qualified = candidate.clone().unwrap_or_else(|| qualified_actor(caller));
-            authorize(machine, &qualified, &command)?;
-            // Refuse a command that is too new for the cluster version before it reaches the log, because a node of an
-            // older release could not even decode the entry.
-            let needs = command.min_cluster_version();
-            if let Some(cluster) = machine.cluster().filter(|it| needs > it.version) {
-                return Err(Refusal::Version { needs, has: cluster.version }.into());
-            }
-            Ok::<_, RequestFailure>(candidate.unwrap_or_else(|| actor_for_log(machine, caller)))
-        })?;
+        let actor = application_actor(caller, &command).unwrap_or_else(|| caller.qualified_actor());
+        self.read_machine(|machine, _| authorize(machine, &actor, &command))?;
         let committed = self.propose(actor, request, command).await?;
-        let explain = |refusal| self.read_machine(|machine, _| machine.with_cause(refusal));
-        Ok(Accepted { index: committed.index, outcome: committed.answer.map_err(explain)? })
-    }
-
-    /// Returns the actor that represents the caller in the log.
-    pub(crate) fn log_actor(&self, caller: &Caller) -> Actor {
-        self.read_machine(|machine, _| actor_for_log(machine, caller))
+        Ok(Accepted { index: committed.index, outcome: committed.answer? })
     }
 
     /// Proposes a command on behalf of `actor`. A follower forwards it to the leader if the command allows that.
@@ -89,9 +72,7 @@ impl Service {
         if !is_forwardable(&proposal.command) {
             return Err(self.redirect_to_leader(leader));
         }
-        let use_log_encoding =
-            self.read_machine(|machine, _| machine.has_cluster_version(COMMAND_ENCODING_SINCE));
-        match peer_rpc::propose(self.log(), leader, proposal, use_log_encoding).await {
+        match peer_rpc::propose(self.log(), leader, proposal).await {
             Err(RequestFailure::NotLeader { node, .. }) => Err(self.redirect_to_leader(node)),
             other => other,
         }
@@ -107,11 +88,13 @@ pub(super) fn check_size(what: &str, value: &impl Serialize, max: usize) -> ApiR
     Ok(())
 }
 
-/// Returns the caller's actor, qualifying a worker with its region: worker ids are unique only per region.
-fn qualified_actor(caller: &Caller) -> Actor {
-    match &caller.actor {
-        Actor::Worker(id) => Actor::Worker(worker_name(&caller.spiffe.region, id)),
-        other => other.clone(),
+impl Caller {
+    /// Returns the actor for the log. A worker's includes its region, because worker ids are unique only per region.
+    pub(crate) fn qualified_actor(&self) -> Actor {
+        match &self.actor {
+            Actor::Worker(id) => Actor::Worker(worker_name(&self.spiffe.region, id)),
+            other => other.clone(),
+        }
     }
 }
 
@@ -127,16 +110,6 @@ fn application_actor(caller: &Caller, command: &Command) -> Option<Actor> {
         _ => return None,
     };
     (!session.is_worker()).then(|| Actor::Service(worker_name(&caller.spiffe.region, name)))
-}
-
-/// Returns the actor to write to the log. Before cluster version 3 it has no region, because older nodes would treat
-/// the region as part of a worker's id.
-fn actor_for_log(machine: &Machine, caller: &Caller) -> Actor {
-    if machine.has_cluster_version(SEVERAL_WORKERS_SINCE) {
-        qualified_actor(caller)
-    } else {
-        caller.actor.clone()
-    }
 }
 
 fn request_key(caller: &Caller, key: &str) -> ApiResult<RequestKey> {

@@ -101,7 +101,7 @@ pub(super) fn cluster(r: &Reader, sources: Option<&DataSources>) -> Option<Clust
         retention,
     };
     for line in config.unmovable_scopes() {
-        r.problem("people", line, "ben: {roles: [approver]}");
+        r.problem("people", line.to_string(), "ben: {roles: [approver]}");
     }
     for line in residency_overlaps(&config) {
         r.problem("scopes", line, "");

@@ -7,7 +7,7 @@ use crate::problem::ApiResult;
 use crate::service::ReadQuery;
 use cryptorun_core::controller::steps::due_commands;
 use cryptorun_core::model::application::JobState;
-use cryptorun_core::model::command::{Command, Found, Initialize};
+use cryptorun_core::model::command::{Command, Initialize};
 use cryptorun_core::model::config::{CLUSTER_VERSION, ClusterId};
 use cryptorun_core::model::job::JobResult;
 use cryptorun_core::model::report::{ScopeReport, Sealed, WorkerReport};
@@ -39,15 +39,15 @@ async fn world() -> World {
     config.services.insert(scanner_scope(), ["scanner".to_owned()].into());
     let world = World::empty();
     world.log.initialize(Default::default()).await.unwrap();
-    let cluster = Found { id: ClusterId(1), config };
-    let init = Command::Initialize(Initialize { cluster, version: CLUSTER_VERSION });
+    let init = Command::Initialize(Initialize { id: ClusterId(1), config, key: None });
     world.service.propose(Actor::Node(1), None, init).await.unwrap().answer.unwrap();
     world
 }
 
 async fn open(world: &World, who: &Caller, scope: &str, boot: u64) -> ApiResult<SessionOpened> {
     let (boot, scope) = (format!("{boot:016x}"), Some(scope.parse().unwrap()));
-    let request = OpenSessionRequest { boot, addresses: Default::default(), scope };
+    let request =
+        OpenSessionRequest { cluster_version: None, boot, addresses: Default::default(), scope };
     world.service.open_session(who, request).await
 }
 
@@ -140,7 +140,8 @@ async fn a_failing_program_shows_in_status_and_its_data_is_not_tracked() {
     let scope = (scanner_scope().tier, "scanner");
     let explained =
         world.service.explain(&person("ana"), scope, WEST, ReadQuery::default()).await.unwrap();
-    let untracked = explained.decision.predicates.iter().filter(|it| it.value == "not tracked");
+    let untracked =
+        explained.decision.predicates.iter().filter(|it| it.value.raw() == "not tracked");
     assert_eq!(untracked.map(|it| it.name.as_str()).collect::<Vec<_>>(), ["behind", "age"]);
 }
 
@@ -184,8 +185,8 @@ async fn failed_or_skipped_job_pages_until_a_run_succeeds() {
         (4, JobResult::Exited(0), 0, &[]),
     ] {
         let mut report = ScopeReport::default();
-        report.set_job(JobState::Due);
-        report.set_job_result(result);
+        report.job = Some(JobState::Due);
+        report.job_result = Some(result);
         let report = WorkerReport::of_application(scanner_scope(), report);
         renew(&world, &east, (&process.0, process.1), report).await.unwrap();
         world.service.end_session(&east, process.0).await.unwrap();

@@ -27,7 +27,6 @@ fn config_change_body(was: &ClusterConfig, change: impl FnOnce(&mut ClusterConfi
 #[tokio::test(start_paused = true)]
 async fn limit_change_is_validated_and_needs_two_users() {
     let world = World::initialized().await;
-    world.raise_version().await;
     let was = config(&world).await;
     let wrong = config_change_body(&was, |config| config.limits.detection = Millis::secs(1));
     let (status, problem) = world.post::<Problem>("eve", "/v1/rules", &wrong).await;
@@ -52,7 +51,6 @@ fn with_pager(config: &mut ClusterConfig, url: &str) {
 #[tokio::test(start_paused = true)]
 async fn secrets_are_redacted_and_compared_only_for_admins() {
     let world = World::initialized().await;
-    world.raise_version().await;
     let asked = config_change_body(&config(&world).await, |config| {
         with_pager(config, "https://hooks.example/s3cret");
     });
@@ -84,7 +82,6 @@ async fn secrets_are_redacted_and_compared_only_for_admins() {
 #[tokio::test(start_paused = true)]
 async fn assignment_with_a_rule_is_announced_in_renewals_and_downloaded() {
     let world = World::initialized().await;
-    world.raise_version().await;
     let warm: ScopeId = "warm/global".parse().unwrap();
     let asked = config_change_body(&config(&world).await, |config| {
         let rule =

@@ -11,7 +11,6 @@ use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::model::report::RegionReport;
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::model::users::Actor;
-use cryptorun_core::types::feature::COMMAND_ENCODING_SINCE;
 use cryptorun_core::types::link_stats::Path;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{
@@ -43,7 +42,6 @@ async fn forward(follower: &World, actor: Actor, command: Command) -> PeerReply 
 #[tokio::test(start_paused = true)]
 async fn forwarded_approval_is_rejected_counted_and_audited() {
     let (leader, follower) = leader_and_follower().await;
-    leader.raise_version().await;
     let index = leader.log.machine().1;
     let approve =
         Command::Approve(Approve { promotion: PromotionId(1), reason: None, certificate: None });
@@ -220,25 +218,11 @@ async fn late_reports_are_recorded_only_for_the_senders_region() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn proposals_are_forwarded_in_both_encodings() {
-    for version in [1, 3] {
-        let (leader, follower) = leader_and_follower().await;
-        if version == 3 {
-            leader.raise_version().await;
-            catch_up(&leader, &follower);
-        }
-        let uses_log_encoding =
-            follower.log.machine().0.has_cluster_version(COMMAND_ENCODING_SINCE);
-        assert_eq!(uses_log_encoding, version == 3);
-        let pause = r#"{"tier":"warm","reason":"new disks","for_ms":60000}"#;
-        let (status, _) = follower.post::<Accepted>("eve", "/v1/pauses", pause).await;
-        assert_eq!(status, 200);
-        let (machine, _) = leader.log.machine();
-        assert!(machine.scopes().values().any(|scope| scope.pause.is_some()));
-    }
-    let propose = Propose { actor: Actor::Node(2), request: None, command: Command::Tick };
-    let bytes = propose.encode().unwrap();
-    assert!(bytes.starts_with(&[2]) && bytes.ends_with(&[24, 0]), "{bytes:?}");
-    assert_eq!(PeerRequest::decode(&bytes).unwrap(), PeerRequest::Propose(Box::new(propose)));
-    assert!((0..bytes.len()).all(|end| PeerRequest::decode(&bytes[..end]).is_err()));
+async fn proposals_are_forwarded() {
+    let (leader, follower) = leader_and_follower().await;
+    let pause = r#"{"tier":"warm","reason":"new disks","for_ms":60000}"#;
+    let (status, _) = follower.post::<Accepted>("eve", "/v1/pauses", pause).await;
+    assert_eq!(status, 200);
+    let (machine, _) = leader.log.machine();
+    assert!(machine.scopes().values().any(|scope| scope.pause.is_some()));
 }

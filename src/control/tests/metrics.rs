@@ -79,7 +79,6 @@ async fn steps_are_counted_from_the_start_of_the_process() {
 #[tokio::test(start_paused = true)]
 async fn risks_to_the_roster_show_in_metrics_and_in_every_users_status() {
     let world = World::initialized().await;
-    world.raise_version().await;
     metrics::export(&world.service, &world.metrics);
     let gauges = || {
         let all = &world.metrics;

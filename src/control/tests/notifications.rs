@@ -182,7 +182,6 @@ async fn status_and_metrics_report_failed_notifications() {
 #[tokio::test(start_paused = true)]
 async fn driver_tests_need_an_operator_and_are_audited() {
     let world = World::initialized().await;
-    world.raise_version().await;
     let path = "/v1/notify/test";
     let (status, tried) = world.post::<Vec<DriverTried>>("ana", path, "").await;
     assert_eq!((status, tried.len()), (200, 2));
@@ -252,7 +251,7 @@ async fn second_team_and_rollback_are_notified_and_earlier_alerts_are_resolved()
     let rollback = Command::Rollback(Rollback {
         scope: "warm/global".parse().unwrap(),
         promotion: Some(promotion),
-        why: "refused".to_owned(),
+        why: "refused".into(),
     });
     service.propose(Actor::Controller, None, rollback).await.unwrap().answer.unwrap();
     scenario.advance(10).await;
@@ -265,7 +264,6 @@ async fn second_team_and_rollback_are_notified_and_earlier_alerts_are_resolved()
 #[tokio::test(start_paused = true)]
 async fn node_pages_only_if_no_peer_has_a_quorum_and_resolves_after_a_restart() {
     let world = World::initialized().await;
-    world.raise_version().await;
     let run_notifier = async || {
         let running = notifier::run(world.service.clone());
         tokio::time::timeout(Millis::secs(20).to_duration(), running).await.unwrap_err();
@@ -285,7 +283,6 @@ async fn node_pages_only_if_no_peer_has_a_quorum_and_resolves_after_a_restart() 
 #[tokio::test(start_paused = true)]
 async fn node_that_other_regions_reach_pages_under_the_shared_key() {
     let world = World::initialized().await;
-    world.raise_version().await;
     world.log.lose_quorum(Some(Millis::mins(10)));
     world.service.open_session(&worker(WEST), super::sessions::open_request()).await.ok();
     for _ in 0..2 {

@@ -16,7 +16,6 @@ const PAUSE: &str = r#"{"tier":"warm","reason":"disks","for_ms":60000}"#;
 #[tokio::test(start_paused = true)]
 async fn dry_runs_report_the_refusal_that_the_request_gets() {
     let world = World::initialized().await;
-    world.raise_version().await;
     let drain = "/v1/regions/us-east-1/drain";
     let plan: DrainStatus = world.get("ana", &format!("{drain}?for_ms=3600000")).await;
     assert_eq!(plan.refusal, None);

@@ -86,9 +86,6 @@ async fn every_route_admits_exactly_its_required_role() {
                 continue;
             }
             let world = World::initialized().await;
-            if route.path.starts_with("/v1/invitations") {
-                world.raise_version().await;
-            }
             let path = example_path(route.path);
             let response =
                 world.send(&who, &route.method.to_uppercase(), &path, &body(route.path)).await;

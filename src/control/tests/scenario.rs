@@ -8,6 +8,7 @@ use crate::log::{Proposal, ReplicatedLog, read_machine};
 use crate::service::simulate_offline;
 use cryptorun_core::controller::directive::{Directive, Want};
 use cryptorun_core::model::command::{Command, Report};
+use cryptorun_core::model::config::CLUSTER_VERSION;
 use cryptorun_core::model::config::ClusterId;
 use cryptorun_core::model::plan::Step;
 use cryptorun_core::model::promotion::{Kind, PromotionId, State, StepRecord, StepState};
@@ -46,7 +47,12 @@ struct FakeWorker {
 impl FakeWorker {
     async fn start(world: &World, region: &'static str) -> Self {
         let boot = format!("{:016x}", 1);
-        let open = OpenSessionRequest { boot, addresses: WorkerAddresses::default(), scope: None };
+        let open = OpenSessionRequest {
+            cluster_version: Some(CLUSTER_VERSION),
+            boot,
+            addresses: WorkerAddresses::default(),
+            scope: None,
+        };
         world.service.open_session(&worker(region), open).await.unwrap();
         let mut report = WorkerReport::default();
         report.scopes.insert(warm(), Default::default());
@@ -103,7 +109,6 @@ impl Scenario {
     /// Initializes the cluster in `world`, and starts the controller, the recorder and one worker per region.
     pub async fn start_in(world: World) -> Self {
         world.initialize().await;
-        world.raise_version().await;
         let (log, platform) = (world.log.clone(), world.service.deps().platform.clone());
         let log: Arc<dyn ReplicatedLog> = log;
         tokio::spawn(controller::run_controller_loop(world.service.clone()));
@@ -490,5 +495,8 @@ async fn leaders_that_change_within_a_lease_duration_still_open_the_incident() {
         scenario.advance(4).await;
     }
     let (machine, _) = scenario.world.log.machine();
-    assert_eq!(machine.open_incident(EAST).map(|it| &*it.opening.cause), Some("holder_lost"));
+    assert_eq!(
+        machine.open_incident(EAST).map(|it| it.opening.cause.as_str()),
+        Some("holder_lost")
+    );
 }

@@ -2,6 +2,7 @@
 
 use super::world::{EAST, WEST, World, caller, worker};
 use cryptorun_core::controller::directive::Want;
+use cryptorun_core::model::config::CLUSTER_VERSION;
 use cryptorun_core::model::config::ClusterId;
 use cryptorun_core::model::report::WorkerReport;
 use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
@@ -10,6 +11,7 @@ use cryptorun_core::wire::{OpenSessionRequest, Problem, RenewAnswer, RenewReques
 
 pub(super) fn open_request() -> OpenSessionRequest {
     OpenSessionRequest {
+        cluster_version: Some(CLUSTER_VERSION),
         boot: format!("{:016x}", 0xab),
         addresses: WorkerAddresses { api: "h:1".into(), data: "h:2".into() },
         scope: None,
@@ -126,7 +128,6 @@ async fn directive_stream_ends_with_the_session() {
 #[tokio::test(start_paused = true)]
 async fn two_regions_may_each_have_a_worker_of_the_same_id() {
     let world = World::initialized().await;
-    world.raise_version().await;
     let [east, west] = [EAST, WEST].map(|region| caller("worker", region, "w1"));
     let opened = world.service.open_session(&east, open_request()).await.unwrap();
     let later = OpenSessionRequest { boot: format!("{:016x}", 0xcd), ..open_request() };

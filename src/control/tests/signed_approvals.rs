@@ -7,6 +7,7 @@ use crate::caller::Caller;
 use crate::problem::ApiResult;
 use crate::service::ReadQuery;
 use cryptorun_core::model::command::Outcome;
+use cryptorun_core::model::config::CLUSTER_VERSION;
 use cryptorun_core::model::enrollment::{Invitation, Invite, Join, PEM_BYTES_MAX};
 use cryptorun_core::model::membership::MemberChange;
 use cryptorun_core::model::promotion::PromotionId;
@@ -49,7 +50,6 @@ async fn offer_worker_key(world: &World, worker: &Caller, key_name: &str) -> Api
 
 async fn signed_world() -> World {
     let world = World::initialized().await;
-    world.raise_version().await;
     enable(&world).await;
     world
 }
@@ -125,9 +125,6 @@ async fn new_cluster_begins_with_the_admins_key() {
 async fn follower_forwards_an_offered_key_and_redirects_a_signature() {
     let (leader, follower) = leader_and_follower().await;
     let offer = || OfferKeyRequest { key: key("ana").public_key() };
-    assert_refused(follower.service.offer_key(&person("ana"), None, offer()).await, "version", "5");
-    leader.raise_version().await;
-    catch_up(&leader, &follower);
     follower.service.offer_key(&person("ana"), None, offer()).await.unwrap();
     let roster: RosterStatus = leader.get("ben", "/v1/roster").await;
     assert_eq!((roster.current, roster.offered_keys), (None, [("ana".into(), offer().key)].into()));
@@ -212,6 +209,7 @@ async fn suspended_user_can_only_sign_the_own_reinstatement() {
     }
     assert_eq!(world.service.whoami(&person("ana")).grants, []);
     let open = OpenSessionRequest {
+        cluster_version: Some(CLUSTER_VERSION),
         boot: "0".repeat(16),
         addresses: WorkerAddresses::default(),
         scope: None,

@@ -15,7 +15,8 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::ConnectInfo;
 use axum::http::{Request, Response};
-use cryptorun_core::model::command::{Command, Found, SetClusterVersion};
+use cryptorun_core::model::command::Command;
+use cryptorun_core::model::command::Initialize;
 use cryptorun_core::model::config::{CLUSTER_VERSION, ClusterConfig, ClusterId};
 use cryptorun_core::model::notify::{Driver, EscalationLevel, Notify, Way};
 use cryptorun_core::model::report::{RegionRecord, RegionReport};
@@ -66,7 +67,6 @@ pub(crate) fn config() -> ClusterConfig {
     let text = include_str!("../../../config/cluster.yaml");
     let mut config = read_cluster_text("cluster.yaml", text, None).unwrap();
     config.name = "test".to_owned();
-    // Clear the market settings, because test clusters start at cluster version 1, which cannot replicate symbols.
     config.market = Default::default();
     let driver =
         |name: &str| (name.into(), driver(Way::Command { argv: vec![format!("/bin/{name}")] }));
@@ -195,14 +195,13 @@ impl World {
     pub async fn initialize(&self) {
         self.log.initialize(BTreeMap::new()).await.unwrap();
         let config = self.config.clone();
-        self.propose_as_eve(Command::Found(Found { id: ClusterId(7), config })).await;
+        self.propose_as_eve(Command::Initialize(Initialize {
+            id: ClusterId(7),
+            config,
+            key: None,
+        }))
+        .await;
         self.service.deps().leases.follow(self.log.clone(), &TokioSpawn);
-    }
-
-    /// Raises the cluster version to this build's, which the initializing admin may do without approval.
-    pub async fn raise_version(&self) {
-        let version = SetClusterVersion { version: CLUSTER_VERSION };
-        self.propose_as_eve(Command::SetClusterVersion(version)).await;
     }
 
     async fn propose_as_eve(&self, command: Command) {

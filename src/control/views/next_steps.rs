@@ -3,11 +3,13 @@
 
 use cryptorun_core::controller::explain::explain;
 use cryptorun_core::controller::feed_stand_in::{HandBackBlocker, hand_back_blocker};
+use cryptorun_core::controller::incident::ActiveIncident;
 use cryptorun_core::controller::incident::{remedy, worker_advice};
 use cryptorun_core::controller::steps::suggest_move;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::diagnose::{Class, Diagnosis, region_or_holder_lost};
 use cryptorun_core::model::promotion::State;
+use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::model::scope::{Mode, Scope, Tier};
 use cryptorun_core::model::severity::Severity;
 use cryptorun_core::model::users::{OperatorId, Role};
@@ -15,38 +17,71 @@ use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::PendingRecovery;
 
+/// A line of advice in `status`.
+pub struct Action {
+    pub about: About,
+    pub line: String,
+}
+
+pub enum About {
+    Cluster,
+    Scope(ScopeId),
+    Diagnosis(Class),
+    /// An application scope has no candidate in a region.
+    Standby(ScopeId, RegionName),
+}
+
+impl Action {
+    pub fn general(line: String) -> Self {
+        Self { about: About::Cluster, line }
+    }
+
+    pub fn concerns(&self, incident: &ActiveIncident) -> bool {
+        use cryptorun_core::model::diagnosis::IncidentCause::{Drained, RegionLost, RegionSilent};
+        match &self.about {
+            About::Cluster => false,
+            About::Scope(scope) => incident.scopes.contains(scope),
+            About::Diagnosis(class) => incident.symptoms.contains(class),
+            About::Standby(scope, region) => {
+                incident.scopes.contains(scope)
+                    || matches!(incident.cause, RegionLost | RegionSilent | Drained)
+                        && incident.region.as_ref() == Some(region)
+            }
+        }
+    }
+}
+
 /// Returns lines for `status`, the most urgent first.
 pub fn next_steps(
     machine: &Machine,
     diagnoses: &[Diagnosis],
     caller: Option<&OperatorId>,
-) -> Vec<String> {
+) -> Vec<Action> {
     let scopes = || machine.scopes().values().map(|scope| Advice { machine, scope, caller });
-    let mut lines: Vec<String> = scopes().filter_map(|it| it.no_holder_advice()).collect();
+    let mut lines: Vec<Action> =
+        scopes().filter_map(|it| it.action(it.no_holder_advice())).collect();
     lines.extend(machine.pending_recoveries().map(|(rule, due)| {
         let (id, by) = (rule.id, &rule.requester);
         let outlook = PendingRecovery::of(rule, due.wall).outlook(due.wall);
-        format!(
-            "{id}, a recovery that {by} requested, {outlook}; unless the keys are really lost, an approver must run: cryptorun replication deny {id}"
-        )
+        Action::general(format!("{id}, a recovery that {by} requested, {outlook}; unless the keys are really lost, an approver must run: cryptorun replication deny {id}"))
     }));
-    lines.extend(
-        machine
-            .lost_signatures()
-            .map(|it| format!("{it}; run: cryptorun replication approve {}", it.request)),
-    );
-    lines.extend(scopes().filter_map(|it| it.withheld_candles()));
+    lines.extend(machine.lost_signatures().map(|it| {
+        Action::general(format!("{it}; run: cryptorun replication approve {}", it.request))
+    }));
+    lines.extend(scopes().filter_map(|it| it.action(it.withheld_candles())));
     let needs_operator = |found: &&Diagnosis| {
         let is_shown = found.confirmed || matches!(found.class, Class::RegionLost { .. });
         is_shown && found.severity != Severity::Info
     };
-    let with_remedy =
-        |it: &Diagnosis| Some(format!("{}: {}", it.class, remedy(machine, &it.class)?));
+    let with_remedy = |it: &Diagnosis| {
+        let line = format!("{}: {}", it.class, remedy(machine, &it.class)?);
+        Some(Action { about: About::Diagnosis(it.class.clone()), line })
+    };
     lines.extend(diagnoses.iter().filter(needs_operator).filter_map(with_remedy));
     lines.extend(scopes().flat_map(|it| it.missing_copies()));
-    lines.extend(scopes().filter_map(|it| it.failing_program()));
-    lines.extend(scopes().filter_map(|it| it.hand_back_advice()));
-    lines.extend(missing_approvers(machine));
+    lines.extend(scopes().filter_map(|it| it.action(it.failing_program())));
+    lines.extend(scopes().filter_map(|it| it.action(it.hand_back_advice())));
+    lines.extend(missing_approvers(machine).map(Action::general));
     lines
 }
 
@@ -83,6 +118,10 @@ struct Advice<'a> {
 }
 
 impl Advice<'_> {
+    fn action(&self, line: Option<String>) -> Option<Action> {
+        Some(Action { about: About::Scope(self.scope.id.clone()), line: line? })
+    }
+
     fn no_holder_advice(&self) -> Option<String> {
         let Self { machine, scope, .. } = *self;
         let mut open = machine.open_promotions().filter(|it| it.scope == scope.id);
@@ -125,7 +164,7 @@ impl Advice<'_> {
             return (format!("{} is moving it", moving.id), watch);
         }
         if let Err(refusal) = machine.may_grant() {
-            return (refusal.explanation(), "check with: cryptorun cluster status".to_owned());
+            return (refusal.to_string(), "check with: cryptorun cluster status".to_owned());
         }
         if let Some(seen) = machine.foreign_token(scope) {
             let cause = format!(
@@ -160,7 +199,7 @@ impl Advice<'_> {
         if !is_application && self.is_unconfigured(region) {
             return (format!("the worker in {region} does not serve it"), self.how_to_configure());
         }
-        let is_restarting = scope.kept_until.is_some_and(|until| machine.now().log < until);
+        let is_restarting = scope.kept_until.is_some_and(|until| until.is_after(machine.now().log));
         let cause = match is_restarting {
             _ if is_application => format!("no program in {region} is a candidate for it"),
             true => format!("its worker in {region} has stopped cleanly"),
@@ -201,16 +240,22 @@ impl Advice<'_> {
         own.peek().is_some() && own.all(|it| !it.report.scopes.contains_key(&self.scope.id))
     }
 
-    fn missing_copies(&self) -> Vec<String> {
+    fn missing_copies(&self) -> Vec<Action> {
         let (id, members) = (&self.scope.id, self.scope.policy.members.iter());
         let others = members.filter(|it| **it != self.scope.assigned);
         if id.is_application() {
-            let line = |region| format!("{id} has no standby in {region}: {}", self.how_to_start());
+            let line = |region: &RegionName| Action {
+                about: About::Standby(id.clone(), region.clone()),
+                line: format!("{id} has no standby in {region}: {}", self.how_to_start()),
+            };
             let others = others.filter(|_| !self.machine.is_job(self.scope));
             return others.filter(|it| self.machine.sink_of(it, id).is_none()).map(line).collect();
         }
         let line = |region| format!("{id} has no copy in {region}: {}", self.how_to_configure());
-        others.filter(|it| self.is_unconfigured(it)).map(line).collect()
+        others
+            .filter(|it| self.is_unconfigured(it))
+            .filter_map(|it| self.action(Some(line(it))))
+            .collect()
     }
 
     fn how_to_start(&self) -> String {
@@ -219,7 +264,7 @@ impl Advice<'_> {
 
     fn failing_program(&self) -> Option<String> {
         let Scope { id, assigned, .. } = self.scope;
-        let cause = self.machine.sink_of(assigned, id)?.1.program_failure()?;
+        let cause = self.machine.sink_of(assigned, id)?.1.program_failure.as_ref()?;
         Some(format!("{id} in {assigned}: {cause}; read the program's log there"))
     }
 

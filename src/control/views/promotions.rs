@@ -87,7 +87,7 @@ pub fn dry_run(machine: &Machine, decision: Decision, refusal: Option<Refusal>) 
         kind: decision.kind,
         plan: decision.plan.clone(),
         plan_hash: decision.plan.hash(),
-        refusal: refusal.map(|refusal| refusal.explanation()),
+        refusal: refusal.map(|refusal| refusal.to_string()),
         people_needed: decision.people.0,
         write_pause: write_pause(machine, &decision),
         decision,

@@ -39,7 +39,7 @@ pub fn scope_status(
         scope: scope.id.clone(),
         mode: scope.mode,
         phase: match holder.and_then(|it| it.report.scopes.get(&scope.id)?.read_only_cause()) {
-            Some(why) if scope.phase == Phase::Active => Phase::Degraded { why },
+            Some(why) if scope.phase == Phase::Active => Phase::Degraded { why: why.to_owned() },
             _ => scope.phase.clone(),
         },
         holder: holder.map(|session| session.region.clone()),
@@ -57,7 +57,7 @@ pub fn scope_status(
         last_run: machine.last_job_run(scope).cloned(),
         backups: sinks_of(machine, &scope.id)
             .into_iter()
-            .filter_map(|(region, (_, report))| Some((region, report.backup()?)))
+            .filter_map(|(region, (_, report))| Some((region, report.backup?)))
             .collect(),
         drill: machine.drills().get(&scope.id).map(Drill::status),
     }
@@ -140,10 +140,10 @@ fn sink(
         None if scope.last_known.as_ref().is_none_or(|known| known.end.seq == 0) => Level::Ok,
         None => Level::Crit,
     };
-    let uncovered: Vec<String> = report.uncovered_symbols().map(str::to_owned).collect();
-    let (holds, program) = (holder == Some(&session.key), report.program_failure());
+    let uncovered = report.uncovered_symbols.clone();
+    let (holds, program) = (holder == Some(&session.key), report.program_failure.clone());
     let level = level.max(severity_of_feeds(holds, &uncovered));
-    let pairs: Vec<FreshPairs> = report.fresh_pairs().collect();
+    let pairs = report.fresh_pairs.clone();
     // Once the whole copy is old, so is every pair, and the age says how bad that is.
     let level = pairs.iter().map(|it| it.level().min(Level::Warn)).fold(level, Level::max);
     let level = match report.failures().any(|(check, _)| check.is_about_integrity()) {
@@ -152,7 +152,7 @@ fn sink(
         false if program.is_some() => level.max(Level::Warn),
         false => level,
     };
-    let checks = report.results().map(|(check, result)| CheckStatus::new(check, &result));
+    let checks = report.results.iter().map(|(check, result)| CheckStatus::new(*check, result));
     let program = program.map(|cause| CheckStatus {
         check: PROGRAM_CHECK.to_owned(),
         verdict: Verdict::No,
@@ -238,7 +238,7 @@ fn candidates(machine: &Machine, scope: &Scope, by: Option<&OperatorId>) -> Vec<
                     let first = decision.blocking().next().map(Predicate::summary);
                     (first, decision.predicates.iter().filter_map(|p| p.age).max())
                 }
-                Err(refusal) => (Some(refusal.explanation()), None),
+                Err(refusal) => (Some(refusal.to_string()), None),
             };
             Candidate { region: region.clone(), ready: why.is_none(), why, proof_age }
         })

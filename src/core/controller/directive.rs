@@ -7,13 +7,13 @@
 
 use crate::machine::Machine;
 use crate::model::checks;
+use crate::model::config::CLUSTER_VERSION;
 use crate::model::plan::Step;
 use crate::model::promotion::{Promotion, PromotionId, State};
 use crate::model::reconcile::Order;
 use crate::model::roster::moves::MoveProof;
 use crate::model::scope::{Epoch, PartitionWrites, Phase, Reservation, Scope, ScopeId};
 use crate::model::session::{Session, SessionKey, WorkerAddresses};
-use crate::types::feature::SEVERAL_WORKERS_SINCE;
 use crate::types::position::Position;
 use crate::types::region::RegionName;
 use crate::types::time::{Millis, WallTime};
@@ -47,11 +47,8 @@ pub struct Directive {
     /// The region that the scope's data may not leave.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub residency: Option<RegionName>,
-    /// The cluster version. Until an upgrade is finalised, a worker writes only formats that the previous release
-    /// can open. 0 from an older node.
-    #[serde(default)]
     pub cluster_version: u32,
-    /// Every region that keeps the scope, reachable or not. Empty from an older node.
+    /// Every region that keeps the scope, reachable or not.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub members: Vec<RegionName>,
     /// The number of the round of data checks that the worker must run, because a promotion waits for the results.
@@ -84,7 +81,7 @@ impl Directive {
             partition_writes: PartitionWrites::default(),
             quarantined: Vec::new(),
             residency: None,
-            cluster_version: 0,
+            cluster_version: CLUSTER_VERSION,
             members: Vec::new(),
             validate: None,
             merged_at: None,
@@ -103,12 +100,11 @@ impl Directive {
     /// Returns whether two directives are equal, ignoring `rev`, `members`, `validate`, `merged_at`, `roster` and `proof`.
     pub fn same_content(&self, other: &Self) -> bool {
         let Self { scope, rev: _, want, epochs, peers, .. } = self;
-        let Self { reconcile, partition_writes, quarantined, residency, cluster_version, .. } =
-            self;
+        let Self { reconcile, partition_writes, quarantined, residency, retention, .. } = self;
         (scope, want, epochs, peers) == (&other.scope, &other.want, &other.epochs, &other.peers)
             && (reconcile, partition_writes) == (&other.reconcile, &other.partition_writes)
             && (quarantined, residency) == (&other.quarantined, &other.residency)
-            && (*cluster_version, self.retention) == (other.cluster_version, other.retention)
+            && *retention == other.retention
     }
 }
 
@@ -204,9 +200,9 @@ pub fn directives_for_session(machine: &Machine, key: &SessionKey) -> Vec<Direct
                 partition_writes: scope.policy.partition_writes,
                 quarantined: machine.quarantined().cloned().collect(),
                 residency: scope.policy.residency.clone(),
-                cluster_version: machine.cluster().map_or(0, |cluster| cluster.version),
                 epochs: scope.history[epochs..].to_vec(),
                 peers: peers(machine, scope, session),
+                cluster_version: CLUSTER_VERSION,
                 members: scope.policy.members.clone(),
                 validate: validation_round(machine, scope, &session.region),
                 merged_at: machine.reconciliations().get(&scope.id).and_then(|it| it.merged_at()),
@@ -240,11 +236,7 @@ fn peers(machine: &Machine, scope: &Scope, own: &Session) -> Vec<DirectivePeer> 
     if scope.id.is_application() {
         return Vec::new();
     }
-    // Before cluster version 3, a worker has no peers in its own region.
-    let others = |region: &&RegionName| {
-        machine.has_cluster_version(SEVERAL_WORKERS_SINCE) || **region != own.region
-    };
-    let members = scope.policy.members.iter().filter(others);
+    let members = scope.policy.members.iter();
     let worker = |region| {
         let mut all = machine.sink_sessions(region, scope);
         all.find(|session| session.key != own.key)
@@ -264,12 +256,6 @@ fn want(machine: &Machine, scope: &Scope, session: &Session) -> Want {
             Some(_) => desired_replica_state(machine, scope),
             None => desired_holder_state(machine, scope, lease.token),
         };
-    }
-    let mut workers = machine.sink_sessions(&session.region, scope);
-    if !machine.has_cluster_version(SEVERAL_WORKERS_SINCE)
-        && workers.next().is_none_or(|newest| newest.key != session.key)
-    {
-        return Want::Idle; // Another session of the region keeps the sink.
     }
     match &scope.reservation {
         Some(reservation) => desired_sink_state(machine, session, reservation),

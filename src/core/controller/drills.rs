@@ -6,8 +6,11 @@ use crate::machine::decide::{self, MoveRequest, Requester};
 use crate::machine::diagnose::{self, Class, Diagnosis};
 use crate::model::command::Command;
 use crate::model::decision::Choice;
-use crate::model::drill::{DRILL_REASON, Drill, DrillEvent, DrillMove, DrillResult, RecordDrill};
+use crate::model::drill::DrillFault;
+use crate::model::drill::{Drill, DrillEvent, DrillMove, DrillResult, RecordDrill};
 use crate::model::promotion::Kind;
+use crate::model::promotion::Reason;
+use crate::model::refusal::Problem;
 use crate::model::schedule::ATTEMPT_WINDOW;
 use crate::model::scope::Scope;
 use crate::model::severity::Severity;
@@ -31,7 +34,7 @@ pub fn next_command(machine: &Machine, scope: &Scope) -> Option<Command> {
         region if *region == drill.plan.to => run.return_home(last),
         region if *region == drill.plan.home && last.to == *region => run.finish(last),
         region => {
-            let moved = || format!("another promotion moved the scope to {region}");
+            let moved = || DrillFault::MovedElsewhere { region: region.clone() };
             Some(run.end(DrillResult::Failed, run.first_failure().unwrap_or_else(moved)))
         }
     }
@@ -56,24 +59,26 @@ impl DrillRun<'_> {
             return obstacle.is_none().then_some(request);
         }
         let why = obstacle.or_else(|| self.refusal_when_due(request));
-        Some(self.end(
-            DrillResult::Skipped,
-            why.unwrap_or_else(|| "the cluster was not ready in time".to_owned()),
-        ))
+        Some(self.end(DrillResult::Skipped, why.unwrap_or(DrillFault::NotReady)))
     }
 
     /// Returns why the approvals did not suffice, such as an approver who has left.
-    fn refusal_when_due(&self, request: Command) -> Option<String> {
+    fn refusal_when_due(&self, request: Command) -> Option<DrillFault> {
         let mut copy = self.machine.clone_without_history();
         copy.drills.get_mut(&self.scope.id)?.due = self.now;
-        apply_as_controller(&mut copy, 0, &request).err().map(|it| it.explanation())
+        apply_as_controller(&mut copy, 0, &request)
+            .err()
+            .map(|it| DrillFault::Blocked { why: Problem::Refused { refusal: Box::new(it) } })
     }
 
     /// Returns why the cluster is not healthy enough for a drill.
-    fn ill_health(&self) -> Option<String> {
+    fn ill_health(&self) -> Option<DrillFault> {
         let Self { machine, scope, drill, now } = *self;
         if scope.assigned != drill.plan.home {
-            return Some(format!("the scope is in {}, not in {}", scope.assigned, drill.plan.home));
+            return Some(DrillFault::NotAtHome {
+                region: scope.assigned.clone(),
+                home: drill.plan.home.clone(),
+            });
         }
         let matters = |it: &Diagnosis| {
             it.is_shown() && it.severity != Severity::Info
@@ -84,23 +89,27 @@ impl DrillRun<'_> {
             let age = machine
                 .sink_of(region, &scope.id)
                 .and_then(|it| machine.proven_age(scope, it.1, now));
-            age.is_none_or(|age| age > target).then(|| format!("the copy in {region} is not fresh"))
+            age.is_none_or(|age| age > target)
+                .then(|| DrillFault::OldCopy { region: region.clone() })
         };
         let silent_node = |region: &RegionName| {
             diagnose::node_unreachable(machine, region)
-                .map(|_| format!("the node in {region} does not respond"))
+                .map(|_| DrillFault::SilentNode { region: region.clone() })
         };
         let incident = machine.incidents().values().find(|it| it.ended.is_none());
         incident
-            .map(|it| it.opening.headline.clone())
+            .map(|it| DrillFault::Incident { headline: it.opening.headline.clone() })
             .or_else(|| {
-                diagnose::diagnose(machine).into_iter().find(matters).map(|it| it.class.to_string())
+                diagnose::diagnose(machine)
+                    .into_iter()
+                    .find(matters)
+                    .map(|it| DrillFault::Diagnosed { class: it.class })
             })
             .or_else(|| machine.regions().keys().find_map(silent_node))
             .or_else(|| scope.policy.members.iter().find_map(old_copy))
             .or_else(|| {
                 let open = machine.open_promotions().find(|it| it.scope == scope.id)?;
-                Some(format!("{} is open", open.id))
+                Some(DrillFault::OpenPromotion { promotion: open.id })
             })
     }
 
@@ -108,10 +117,11 @@ impl DrillRun<'_> {
         let Drill { plan, due, moves, .. } = self.drill;
         if self.now > plan.after_thirds(*due, 3) + ATTEMPT_WINDOW || moves.len() >= MOVES_MAX {
             let why = self.blocker(Kind::Switchover, &plan.home).or_else(|| last.failure.clone());
-            let why = why.unwrap_or_else(|| "its return was refused".to_owned());
-            return Some(
-                self.end(DrillResult::Failed, format!("the scope is still in {}: {why}", plan.to)),
-            );
+            let why = Box::new(why.unwrap_or(DrillFault::ReturnRefused));
+            return Some(self.end(
+                DrillResult::Failed,
+                DrillFault::NotReturned { region: plan.to.clone(), why },
+            ));
         }
         if self.blocker(Kind::Failover, &plan.home).is_none() {
             return Some(self.request(Kind::Failover, &plan.home));
@@ -131,17 +141,17 @@ impl DrillRun<'_> {
         let Drill { plan, due, moves, .. } = self.drill;
         let stale = plan.fresh_target().and_then(|target| {
             let late = moves.iter().find(|it| it.fresh_ms.is_none_or(|ms| ms > target.0))?;
-            Some(format!("readers had no fresh data in time after {}", late.promotion))
+            Some(DrillFault::NoFreshData { promotion: late.promotion })
         });
         let is_late = last.ended_at > Some(plan.after_thirds(*due, 3));
-        let late = is_late.then(|| "the scope returned after the end of the window".to_owned());
+        let late = is_late.then_some(DrillFault::LateReturn);
         Some(match self.first_failure().or(stale).or(late) {
             Some(why) => self.end(DrillResult::Failed, why),
             None => self.record(DrillEvent::Ended { result: DrillResult::Passed, why: None }),
         })
     }
 
-    fn first_failure(&self) -> Option<String> {
+    fn first_failure(&self) -> Option<DrillFault> {
         self.drill.moves.iter().find_map(|it| it.failure.clone())
     }
 
@@ -166,23 +176,18 @@ impl DrillRun<'_> {
     }
 
     /// Returns the first condition that keeps the scope from moving.
-    fn blocker(&self, kind: Kind, to: &RegionName) -> Option<String> {
+    fn blocker(&self, kind: Kind, to: &RegionName) -> Option<DrillFault> {
         let by = Requester::PreApproved(self.drill.by.clone());
-        match decide::decide(self.machine, &MoveRequest::new(kind, &self.scope.id, to, by)) {
-            Ok(it) if it.choice == Choice::Refuse => {
-                Some(it.blocking().next().map(|it| it.summary()).unwrap_or_default())
-            }
-            Ok(_) => None,
-            Err(refusal) => Some(refusal.explanation()),
-        }
+        let why = decide::obstacle(self.machine, &MoveRequest::new(kind, &self.scope.id, to, by))?;
+        Some(DrillFault::Blocked { why })
     }
 
     fn request(&self, kind: Kind, to: &RegionName) -> Command {
-        let reason = format!("{DRILL_REASON}{} of {}", self.drill.rule, self.drill.due);
+        let reason = Reason::Drill { rule: self.drill.rule, due: self.drill.due };
         promotion_request(self.scope, kind, to.clone(), reason)
     }
 
-    fn end(&self, result: DrillResult, why: String) -> Command {
+    fn end(&self, result: DrillResult, why: DrillFault) -> Command {
         self.record(DrillEvent::Ended { result, why: Some(why) })
     }
 

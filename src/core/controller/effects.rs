@@ -139,7 +139,7 @@ pub fn reported_copies<'m>(
 
 /// Returns a venue's pairs in the best copy of a scope. A copy that is merely behind is an effect of its own.
 pub fn best_pairs(machine: &Machine, scope: &Scope, venue: &str) -> Option<FreshPairs> {
-    let all = reported_copies(machine, scope).flat_map(ScopeReport::fresh_pairs);
+    let all = reported_copies(machine, scope).flat_map(|it| it.fresh_pairs.clone());
     all.filter(|it| it.venue == venue).max_by_key(FreshPairs::share)
 }
 
@@ -249,9 +249,9 @@ impl<'m> Meter<'m, '_> {
     fn copy_in_doubt(&self, region: &RegionName) -> Option<Effect<'m>> {
         let (_, report) = self.machine.sink_of(region, &self.scope.id)?;
         let is_late = || self.no_writer().is_some() || self.old_copy(region).is_some();
-        let limit = |(check, _): (Check, String)| match check {
+        let limit = |(check, _): (Check, &str)| match check {
             _ if !check.is_about_integrity() || check.needs_writer() && is_late() => None,
-            _ if report.is_escalated() => Some(CATCH_UP_TIME),
+            _ if report.is_escalated => Some(CATCH_UP_TIME),
             Check::Chain | Check::Digest => Some(REPAIR_TIME),
             _ => None,
         };

@@ -7,6 +7,7 @@ use crate::machine::Machine;
 use crate::machine::decide::{self, MoveRequest, Requester};
 use crate::model::decision::{Choice, Decision, Predicate};
 use crate::model::promotion::Kind;
+use crate::model::promotion::Reason;
 use crate::model::report::{RegionFault, RegionRecord};
 use crate::model::scope::{Mode, Scope, Tier};
 use crate::types::region::RegionName;
@@ -19,7 +20,7 @@ const FEED_SILENCE_TIMEOUT: Millis = Millis::secs(30);
 const BACKOFF_WINDOW: Millis = Millis::mins(60);
 
 /// Returns the target and the reason of the switchover that a hot scope needs now.
-pub fn next_move(machine: &Machine, scope: &Scope) -> Option<(RegionName, String)> {
+pub fn next_move(machine: &Machine, scope: &Scope) -> Option<(RegionName, Reason)> {
     let home = home_region(machine, scope).filter(|_| scope.mode == Mode::Auto)?;
     let wait = FEED_SILENCE_TIMEOUT.min(machine.limits().detection);
     if backoff_left(machine, scope) > Millis::ZERO {
@@ -28,11 +29,11 @@ pub fn next_move(machine: &Machine, scope: &Scope) -> Option<(RegionName, String
     let holder = machine.regions().get(&scope.assigned)?;
     let (targets, why) = match feed_silence(machine, holder).filter(|silent| *silent > wait) {
         Some(silent) => {
-            let why = format!("stand in: {} has heard no venue for {silent}", holder.name);
+            let why = Reason::NoFeed { region: holder.name.clone(), lasting: silent };
             (members_by_distance(machine, scope, home), why)
         }
         None if holder.name != home.name => {
-            (vec![home], format!("hand back: {} hears its venues", home.name))
+            (vec![home], Reason::FeedBack { region: home.name.clone() })
         }
         None => return None,
     };

@@ -17,6 +17,7 @@ mod subject;
 #[cfg(test)]
 mod tests;
 
+use crate::model::diagnosis::IncidentCause;
 pub use action::{remedy, worker_advice};
 pub use recoveries::Recoveries;
 
@@ -30,7 +31,6 @@ use crate::model::node_condition::NodeCondition;
 use crate::model::report::DiskState;
 use crate::model::scope::{Scope, ScopeId, Tier};
 use crate::model::severity::Severity;
-use crate::types::feature::INCIDENTS_SINCE;
 use crate::types::name::Name;
 use crate::types::region::RegionName;
 use crate::types::time::{Millis, WallTime};
@@ -57,10 +57,7 @@ const RESTORE_SUBJECT: &str = "restore";
 pub struct ActiveIncident {
     /// The affected region, venue or scope. It stays the same when the diagnosis changes.
     pub subject: String,
-    /// The class of the diagnosis that explains the others, or `no_leader`, `region_silent`, `node_down`, `node_restored`,
-    /// `node_behind`, `node_wiped`, `node_disk_slow`, `node_disk_hung`, `commits_slow`, `nodes_diverged`,
-    /// `restore_waiting`, `job_failed`, `drill_failed`, `unlisted_worker` or `unknown`.
-    pub cause: String,
+    pub cause: IncidentCause,
     /// `page` if the incident has a measured effect on users, and otherwise `ticket` or `info`.
     pub severity: Severity,
     /// Whether the incident has lasted long enough to act on.
@@ -286,27 +283,30 @@ impl Group<'_> {
         machine.scopes().values().filter(is_affected).map(|it| it.id.clone()).collect()
     }
 
-    fn cause_name(&self) -> &'static str {
+    fn incident_cause(&self) -> IncidentCause {
         match self.cause {
-            Cause::Diagnosed(_) if self.is_election() => "no_leader",
-            Cause::Diagnosed(found) => found.class.as_str(),
-            Cause::RegionSilent(_) => "region_silent",
-            Cause::NodeDown(_) => "node_down",
-            Cause::Node(_, NodeCondition::Restored) => "node_restored",
-            Cause::Node(_, NodeCondition::Behind) => "node_behind",
-            Cause::Node(_, NodeCondition::Wiped) => "node_wiped",
-            Cause::Node(_, NodeCondition::DiskHung) => "node_disk_hung",
-            Cause::Node(_, NodeCondition::DiskSlow) => "node_disk_slow",
-            Cause::SlowCommits => "commits_slow",
-            Cause::Restore => "restore_waiting",
-            Cause::DrillFailed(..) => "drill_failed",
-            Cause::UnlistedWorker(_) => "unlisted_worker",
+            Cause::Diagnosed(_) if self.is_election() => IncidentCause::NoLeader,
+            Cause::Diagnosed(found) => found.class.cause(),
+            Cause::RegionSilent(_) => IncidentCause::RegionSilent,
+            Cause::NodeDown(_) => IncidentCause::NodeDown,
+            Cause::Node(_, NodeCondition::Restored) => IncidentCause::NodeRestored,
+            Cause::Node(_, NodeCondition::Behind) => IncidentCause::NodeBehind,
+            Cause::Node(_, NodeCondition::Wiped) => IncidentCause::NodeWiped,
+            Cause::Node(_, NodeCondition::DiskHung) => IncidentCause::NodeDiskHung,
+            Cause::Node(_, NodeCondition::DiskSlow) => IncidentCause::NodeDiskSlow,
+            Cause::SlowCommits => IncidentCause::CommitsSlow,
+            Cause::RosterIncomplete => IncidentCause::RosterIncomplete,
+            Cause::Restore => IncidentCause::RestoreWaiting,
+            Cause::DrillFailed(..) => IncidentCause::DrillFailed,
+            Cause::UnlistedWorker(_) => IncidentCause::UnlistedWorker,
             Cause::Unknown => match self.main_effect().map(|it| &it.kind) {
-                Some(EffectKind::JobFailed) => "job_failed",
-                Some(EffectKind::MoveOverdue(_)) => "promotion_overdue",
-                _ => "unknown",
+                Some(EffectKind::JobFailed) => IncidentCause::JobFailed,
+                Some(EffectKind::MoveOverdue(_)) => IncidentCause::PromotionOverdue,
+                _ => IncidentCause::Unknown,
             },
-            Cause::Diverged | Cause::Node(_, NodeCondition::Diverged) => "nodes_diverged",
+            Cause::Diverged | Cause::Node(_, NodeCondition::Diverged) => {
+                IncidentCause::NodesDiverged
+            }
         }
     }
 
@@ -322,7 +322,7 @@ impl Group<'_> {
         let (action, command) = action::next_action(machine, self, &scopes, local);
         ActiveIncident {
             subject: self.subject.clone(),
-            cause: self.cause_name().to_owned(),
+            cause: self.incident_cause(),
             severity,
             confirmed,
             headline: headline::headline(machine, self, local),
@@ -346,8 +346,7 @@ pub fn open_incident_commands(machine: &Machine, incidents: &[ActiveIncident]) -
         None => it.confirmed,
     };
     let pages = incidents.iter().filter(|it| it.severity == Severity::Page);
-    let due = pages.filter(|_| machine.has_cluster_version(INCIDENTS_SINCE)).filter(is_due);
-    due.map(|it| Command::OpenIncident(OpenIncident::of(it))).collect()
+    pages.filter(is_due).map(|it| Command::OpenIncident(OpenIncident::of(it))).collect()
 }
 
 impl OpenIncident {
@@ -356,7 +355,7 @@ impl OpenIncident {
         let text = |text: &str| truncate_text(text, TEXT_BYTES_MAX);
         Self {
             subject: Name::new(&incident.subject),
-            cause: incident.cause.clone(),
+            cause: incident.cause,
             headline: text(&incident.headline),
             effect: text(&incident.effect),
             action: text(&incident.action),

@@ -11,16 +11,20 @@ use crate::machine::decide::{self, MoveRequest, Requester};
 use crate::machine::diagnose::{self, Diagnosis};
 use crate::machine::{Machine, drain_plan, traffic};
 use crate::model::command::{
-    Command, CommandResult, Done, Entry, Grant, RequestPromotion, Reserve, Rollback, StepDone,
-    StepFailed, StepStarted,
+    self, Command, CommandResult, Done, Entry, Grant, RequestPromotion, Reserve, Rollback,
+    StepDone, StepFailed, StepStarted,
 };
 use crate::model::decision::{Choice, Predicate, PredicateName, Verdict};
 use crate::model::plan::Step;
+use crate::model::promotion::Measured;
+use crate::model::promotion::Missing;
+use crate::model::promotion::Reason;
+use crate::model::promotion::StepFailure;
+use crate::model::promotion::StepNote;
 use crate::model::promotion::{Kind, Promotion, PromotionId, State, StepRecord, StepState};
 use crate::model::scope::{Mode, Phase, Reservation, Scope, SinkRole};
 use crate::model::session::{Session, SessionKey};
 use crate::model::users::Actor;
-use crate::types::feature::RECEIPTS_SINCE;
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
 use std::sync::Arc;
@@ -60,6 +64,12 @@ pub fn due_commands(machine: &Machine) -> Vec<Command> {
             }
         }
     }
+    let reason = Some("a new cluster has this protection".to_owned());
+    commands.extend(
+        machine
+            .missing_protection()
+            .map(|change| Command::ProposeRules(command::ProposeRules { change, reason })),
+    );
     commands
 }
 
@@ -145,14 +155,14 @@ pub(super) fn promotion_request(
     scope: &Scope,
     kind: Kind,
     to: RegionName,
-    reason: String,
+    reason: Reason,
 ) -> Command {
     let (scope, from, reason) = (scope.id.clone(), Some(scope.assigned.clone()), Some(reason));
     Command::RequestPromotion(RequestPromotion { kind, scope, from, to, reason, plan: None })
 }
 
-fn rollback(scope: &Scope, promotion: Option<PromotionId>, why: &str) -> Command {
-    Command::Rollback(Rollback { scope: scope.id.clone(), promotion, why: why.to_owned() })
+fn rollback(scope: &Scope, promotion: Option<PromotionId>, why: StepFailure) -> Command {
+    Command::Rollback(Rollback { scope: scope.id.clone(), promotion, why })
 }
 
 /// Returns the next command of a grant inside the assigned region: reserve, wait for its sink to seal, then grant.
@@ -181,7 +191,7 @@ fn finish_regrant(machine: &Machine, scope: &Scope, reservation: &Reservation) -
     let waited = machine.now().log.since(reservation.at);
     let gone = machine.live_session(&reservation.candidate).is_none();
     if gone || waited > REGRANT_SEAL_MAX {
-        let why = if gone { "its worker is gone" } else { "its sink did not seal in time" };
+        let why = if gone { StepFailure::NoCandidate } else { StepFailure::NotFenced };
         return Some(rollback(scope, None, why));
     }
     let sealed = machine.sealed_end_positions(scope, reservation).contains_key(&reservation.region);
@@ -199,25 +209,28 @@ fn request_failover(machine: &Machine, scope: &Scope) -> Option<Command> {
         return None;
     }
     let SuggestedMove { kind, to, cause } = suggest_move(machine, scope)?;
-    let limit = describe_reached_limit(machine, scope, kind, &to).unwrap_or_default();
-    Some(promotion_request(scope, kind, to, cause.to_summary_line() + &limit))
+    let limit = reached_limit(machine, scope, kind, &to).map(Box::new);
+    Some(promotion_request(
+        scope,
+        kind,
+        to,
+        Reason::Fault { class: cause.class, evidence: cause.evidence, limit },
+    ))
 }
 
-/// Returns the text that explains why a failover in mode `auto` needs approval, if the controller's cooldown or daily
+/// Returns the condition that explains why a failover in mode `auto` needs approval, if the controller's cooldown or daily
 /// budget forbids an automatic one.
-fn describe_reached_limit(
+fn reached_limit(
     machine: &Machine,
     scope: &Scope,
     kind: Kind,
     to: &RegionName,
-) -> Option<String> {
+) -> Option<Predicate> {
     let request = MoveRequest::new(kind, &scope.id, to, Requester::Controller);
     let decision = decide::decide(machine, &request).ok()?;
     let is_limit =
         |it: &&Predicate| it.name == PredicateName::Cooldown && it.verdict == Verdict::No;
-    let limit =
-        decision.predicates.iter().find(is_limit).filter(|_| decision.choice == Choice::Ask)?;
-    Some(format!("; the controller may not fail over by itself now ({})", limit.summary()))
+    decision.predicates.iter().find(is_limit).filter(|_| decision.choice == Choice::Ask).cloned()
 }
 
 /// A move that the controller would request.
@@ -262,8 +275,7 @@ fn next_step_command(machine: &Machine, scope: &Scope, promotion: &Promotion) ->
     if record.state == StepState::Pending {
         if record.step == Step::Drain && machine.live_lease(&scope.id).is_none() {
             // There is no holder to stop, and waiting would block a regrant of the scope.
-            let why = "the holder's lease ended before it was asked to stop";
-            return Some(rollback(scope, Some(promotion.id), why));
+            return Some(rollback(scope, Some(promotion.id), StepFailure::LeaseEndedEarly));
         }
         return Some(Command::StepStarted(StepStarted {
             promotion: promotion.id,
@@ -284,8 +296,8 @@ fn next_step_command(machine: &Machine, scope: &Scope, promotion: &Promotion) ->
         Step::Redirect => run.redirect(),
         Step::Validate => run.validate(),
         Step::Report if promotion.plan.only_assigns() => match scope.is_idle() {
-            true => Some(run.done(format!("the next run is in {}", promotion.to))),
-            false => run.fail_if_late("the job did not end"),
+            true => Some(run.done(StepNote::NextRun { region: promotion.to.clone() })),
+            false => run.fail_if_late(Missing::JobEnd),
         },
         Step::Report => Some(run.done(run.summary())),
     };
@@ -301,12 +313,12 @@ struct StepRun<'a> {
 }
 
 impl<'a> StepRun<'a> {
-    fn done(&self, note: String) -> Command {
+    fn done(&self, note: StepNote) -> Command {
         self.finish_with(Done::Note(note))
     }
 
-    fn skip(&self, why: &str) -> Command {
-        self.finish_with(Done::Skipped(why.to_owned()))
+    fn skip(&self, why: StepNote) -> Command {
+        self.finish_with(Done::Skipped(why))
     }
 
     fn finish_with(&self, done: Done) -> Command {
@@ -318,12 +330,12 @@ impl<'a> StepRun<'a> {
         })
     }
 
-    fn failed(&self, why: impl Into<String>) -> Command {
+    fn failed(&self, why: StepFailure) -> Command {
         Command::StepFailed(StepFailed {
             promotion: self.promotion.id,
             step: self.record.step,
             attempt: self.record.attempt,
-            why: why.into(),
+            why,
         })
     }
 
@@ -335,8 +347,9 @@ impl<'a> StepRun<'a> {
         self.elapsed() > self.record.step.deadline(self.machine.session_expiry())
     }
 
-    fn fail_if_late(&self, what: &str) -> Option<Command> {
-        self.is_past_deadline().then(|| self.failed(format!("{what} within {}", self.elapsed())))
+    fn fail_if_late(&self, missing: Missing) -> Option<Command> {
+        self.is_past_deadline()
+            .then(|| self.failed(StepFailure::Late { missing, waited: self.elapsed() }))
     }
 
     /// Returns a region's copy, unless it is unreachable, or is excluded from moves and not the target's.
@@ -361,37 +374,44 @@ impl<'a> StepRun<'a> {
     fn preflight(&self) -> Option<Command> {
         let decision = match decide::decide(self.machine, &MoveRequest::of(self.promotion)) {
             Ok(decision) => decision,
-            Err(refusal) => return Some(self.failed(refusal.to_string())),
+            Err(refusal) => {
+                return Some(self.failed(StepFailure::Refused { refusal: Box::new(refusal) }));
+            }
         };
-        let validated = self.target_validation()?;
-        let blocking: Vec<String> = decision.blocking().map(Predicate::summary).collect();
+        let target = self.target_validation()?;
+        let blocking: Vec<Predicate> = decision.blocking().cloned().collect();
         if !blocking.is_empty() {
             // Wait until the deadline, so that a brief worker outage does not discard the approvals.
-            return self.is_past_deadline().then(|| self.failed(blocking.join("; ")));
+            return self
+                .is_past_deadline()
+                .then(|| self.failed(StepFailure::Unmet { conditions: blocking }));
         }
         if let Some(refusal_reason) = traffic::driver_refusal(self.machine, self.promotion) {
             return Some(self.failed(refusal_reason));
         }
-        let hold = format!("{} predicates hold{validated}", decision.predicates.len());
         let unanswered = traffic::pending_drivers(self.machine, self.promotion);
-        let names: Vec<&str> = unanswered.iter().map(|call| call.driver.as_str()).collect();
-        let silent = || format!("{} did not say whether it may go", names.join(", "));
-        match (names.is_empty(), self.is_past_deadline()) {
-            (true, _) => Some(self.done(hold)),
+        let drivers: Vec<_> = unanswered.into_iter().map(|call| call.driver).collect();
+        match (drivers.is_empty(), self.is_past_deadline()) {
             (false, false) => None,
-            (false, true) if self.promotion.kind == Kind::Switchover => Some(self.failed(silent())),
-            (false, true) => Some(self.done(format!("{hold}; {}", silent()))),
+            (false, true) if self.promotion.kind == Kind::Switchover => {
+                Some(self.failed(StepFailure::DriversSilent { drivers }))
+            }
+            _ => Some(self.done(StepNote::Allowed {
+                conditions: decision.predicates.len(),
+                target,
+                silent_drivers: drivers,
+            })),
         }
     }
 
     fn drain(&self) -> Option<Command> {
         if self.machine.live_lease(&self.scope.id).is_none() {
-            return Some(self.failed("the holder's lease ran out"));
+            return Some(self.failed(StepFailure::LeaseExpired));
         }
         let barrier = self
             .sink_session_and_report(&self.promotion.from)
             .and_then(|(_, report)| report.barrier);
-        let Some(barrier) = barrier else { return self.fail_if_late("no barrier") };
+        let Some(barrier) = barrier else { return self.fail_if_late(Missing::Barrier) };
         let has = |region: &RegionName| {
             self.sink_session_and_report(region).is_some_and(|(_, r)| r.end == barrier)
         };
@@ -406,13 +426,17 @@ impl<'a> StepRun<'a> {
         if has(&self.promotion.to) && second {
             return Some(self.finish_with(Done::Barrier(barrier)));
         }
-        self.fail_if_late("the barrier did not reach the target")
+        self.fail_if_late(Missing::BarrierAtTarget)
     }
 
     fn reserve(&self) -> Option<Command> {
         if self.scope.reservation.as_ref().is_some_and(|r| r.promotion.is_none()) {
             // An approved promotion takes precedence over an unfinished grant inside the scope's current region.
-            return Some(rollback(self.scope, None, &format!("{} goes first", self.promotion.id)));
+            return Some(rollback(
+                self.scope,
+                None,
+                StepFailure::Preempted { by: self.promotion.id },
+            ));
         }
         match self.candidate() {
             Some(candidate) if !self.is_past_deadline() => Some(Command::Reserve(Reserve {
@@ -420,7 +444,7 @@ impl<'a> StepRun<'a> {
                 promotion: Some(self.promotion.id),
                 candidate,
             })),
-            _ => self.fail_if_late("no token could be reserved"),
+            _ => self.fail_if_late(Missing::Token),
         }
     }
 
@@ -430,9 +454,9 @@ impl<'a> StepRun<'a> {
         step: fn(&Self, &Reservation) -> Option<Command>,
     ) -> Option<Command> {
         match self.scope.reservation.as_ref().filter(|r| r.promotion == Some(self.promotion.id)) {
-            None => Some(self.failed("its reservation is gone")),
+            None => Some(self.failed(StepFailure::NoReservation)),
             Some(reservation) if self.machine.live_session(&reservation.candidate).is_none() => {
-                Some(self.failed("the candidate is gone"))
+                Some(self.failed(StepFailure::NoCandidate))
             }
             Some(reservation) => step(self, reservation),
         }
@@ -445,7 +469,7 @@ impl<'a> StepRun<'a> {
         if planned && !ends.contains_key(from) && !self.has_usable_sink(from) {
             // The unreachable holder may resume writing when its drain deadline passes, so zero loss cannot be
             // guaranteed.
-            return Some(self.failed("the holder fell silent before its sink was sealed"));
+            return Some(self.failed(StepFailure::HolderSilent));
         }
         // A required sink that has stopped reporting, or is excluded, is listed as unsealed, and not waited for.
         let (waiting, silent): (Vec<_>, Vec<_>) = reservation
@@ -455,9 +479,9 @@ impl<'a> StepRun<'a> {
             .cloned()
             .partition(|region| self.has_usable_sink(region) || *region == reservation.region);
         if waiting.is_empty() && ends.len() >= self.scope.sinks_needed() {
-            return Some(self.finish_with(Done::Sealed { ends: Vec::new(), unsealed: silent }));
+            return Some(self.finish_with(Done::Sealed { unsealed: silent }));
         }
-        self.fail_if_late("sinks did not seal")
+        self.fail_if_late(Missing::Seals)
     }
 
     fn fetch_tail(&self, reservation: &Reservation) -> Option<Command> {
@@ -467,16 +491,16 @@ impl<'a> StepRun<'a> {
         let has = session.report.scopes.get(&self.scope.id).map(|r| r.end).unwrap_or_default();
         if has == tail {
             let fetched = tail.seq.saturating_sub(before.seq);
-            return Some(self.done(format!("{fetched} records")));
+            return Some(self.done(StepNote::Fetched { records: fetched }));
         }
-        self.fail_if_late("the tail was not fetched")
+        self.fail_if_late(Missing::Tail)
     }
 
     fn grant(&self, reservation: &Reservation) -> Option<Command> {
         match self.scope.lease_blocking_grant() {
             // Wait until the holder hands over or its lease expires.
-            Some(_) => self.fail_if_late("the old lease did not end"),
-            None if self.is_past_deadline() => self.fail_if_late("no grant"),
+            Some(_) => self.fail_if_late(Missing::LeaseEnd),
+            None if self.is_past_deadline() => self.fail_if_late(Missing::Grant),
             None => Some(Command::Grant(Grant {
                 scope: self.scope.id.clone(),
                 token: reservation.token,
@@ -490,7 +514,9 @@ impl<'a> StepRun<'a> {
         let writes = report.role == SinkRole::Primary
             && report.token >= token
             && report.first_visible.is_some();
-        writes.then(|| self.done(format!("{} writes under {}", session.key.worker, report.token)))
+        writes.then(|| {
+            self.done(StepNote::Writes { worker: session.key.worker.clone(), token: report.token })
+        })
     }
 
     /// Ends the current step if the newly granted lease has already expired or been released. The scope without a
@@ -500,41 +526,35 @@ impl<'a> StepRun<'a> {
             && self.scope.lease.is_none()
             && self.scope.reservation.is_none();
         has_ended.then(|| match (self.scope.kept_until, self.record.step) {
-            (None, Step::Activate) => {
-                self.failed("the lease expired before the holder reported its start")
-            }
-            (None, _) => self.skip("the lease has expired"),
-            (Some(_), _) => self.skip("the holder has released the lease"),
+            (None, Step::Activate) => self.failed(StepFailure::NewLeaseExpired),
+            (None, _) => self.skip(StepNote::LeaseExpired),
+            (Some(_), _) => self.skip(StepNote::LeaseReleased),
         })
     }
 
     /// Waits for the traffic drivers until the deadline. A late driver is retried afterwards and blocks nothing,
     /// because the scope has already moved.
     fn redirect(&self) -> Option<Command> {
-        // Cluster version 1 cannot record that a traffic driver has redirected clients.
-        let cluster = self.machine.cluster().filter(|cluster| cluster.version >= RECEIPTS_SINCE);
-        let drivers = cluster.map_or(0, |cluster| cluster.config.traffic.len());
+        let drivers = self.machine.cluster().map_or(0, |cluster| cluster.config.traffic.len());
         if drivers == 0 {
-            return Some(self.skip("no driver is configured"));
+            return Some(self.skip(StepNote::NoDriver));
         }
         let behind = traffic::pending_redirects(self.machine, self.scope);
         if behind.is_empty() {
-            return Some(self.done(format!("{drivers} followed")));
+            return Some(self.done(StepNote::Redirected { drivers }));
         }
-        let lines = behind.iter().map(|call| {
-            format!("{}: {}", call.driver, call.failed.as_deref().unwrap_or("no answer yet"))
-        });
-        let text = || format!("not following yet: {}", lines.collect::<Vec<_>>().join("; "));
-        self.is_past_deadline().then(|| self.done(text()))
+        let drivers = behind.into_iter().map(|call| (call.driver, call.failed)).collect();
+        self.is_past_deadline().then(|| self.done(StepNote::NotRedirected { drivers }))
     }
 
-    fn summary(&self) -> String {
-        let measured = &self.promotion.measured;
-        let pause = measured.write_pause_ms.map(|ms| format!("write pause {}", Millis(ms)));
-        let moved = measured.move_ms.map(|ms| format!("moved in {}", Millis(ms)));
-        let loss = self.promotion.loss.describe(self.scope.id.tier);
-        let parts: Vec<String> =
-            [pause, moved, Some(format!("loss {loss}"))].into_iter().flatten().collect();
-        parts.join(", ")
+    fn summary(&self) -> StepNote {
+        let Promotion { measured: Measured { write_pause_ms, move_ms, .. }, loss, .. } =
+            self.promotion;
+        StepNote::Summary {
+            write_pause_ms: *write_pause_ms,
+            move_ms: *move_ms,
+            loss: loss.clone(),
+            tier: self.scope.id.tier,
+        }
     }
 }

@@ -4,7 +4,8 @@ use super::{ApplyContext, Machine};
 use crate::model::command::signing::Revoke;
 use crate::model::command::{CommandResult, Outcome};
 use crate::model::record::RecordKey;
-use crate::model::refusal::invalid;
+use crate::model::refusal::Operation;
+use crate::model::refusal::Problem;
 use crate::model::revocation::{REVOCATIONS_MAX, RevokedCertificate};
 use crate::model::users::{Actor, OperatorId, PeopleTable, Person, Role};
 use crate::types::text::comma_list;
@@ -47,12 +48,12 @@ impl Machine {
             return Err(context.not_allowed(Role::Admin));
         }
         let new = &revoke.certificates - &self.signing.revoked;
-        if !new.iter().all(RevokedCertificate::is_well_formed) {
-            return Err(invalid("revocation", "an issuer or a serial number is not in hex"));
-        }
-        if self.signing.revoked.len() + new.len() > REVOCATIONS_MAX {
-            return Err(invalid("revocation", format!("at most {REVOCATIONS_MAX} are replicated")));
-        }
+        Operation::Revoke.require(
+            new.iter().all(RevokedCertificate::is_well_formed),
+            Problem::MalformedRevocation,
+        )?;
+        let fits = self.signing.revoked.len() + new.len() <= REVOCATIONS_MAX;
+        Operation::Revoke.require(fits, Problem::TooManyRevocations { max: REVOCATIONS_MAX })?;
         if !new.is_empty() {
             self.append_audit(context, "revoke", "certificates", &comma_list(&new));
             self.signing.revoked.extend(new);

@@ -7,11 +7,12 @@
 use super::{ApplyContext, Machine};
 use crate::model::loss::format_row_count;
 use crate::model::promotion::{Promotion, PromotionId};
+use crate::model::record::Conflict;
 use crate::model::record::Review;
 use crate::model::report::{Fork, ScopeReport};
 use crate::model::scope::{ScopeId, Tier};
 use crate::model::session::SessionKey;
-use crate::types::feature::NEWER_HISTORY_SINCE;
+use crate::types::text::comma_list;
 use crate::types::token::Token;
 
 /// Returns whether a sink's token or forks have changed, so that a promotion's loss may have become known.
@@ -84,7 +85,7 @@ impl Machine {
             scope.apart.insert(region.clone(), fork.to_seq);
         });
         // A cold scope is never written without a lease, so this fork holds the history that survived a restore.
-        if id.tier == Tier::Cold && self.has_cluster_version(NEWER_HISTORY_SINCE) {
+        if id.tier == Tier::Cold {
             let detail = format!(
                 "the tables in {region} were newer than the restored state; their versions are kept as {} ({})",
                 fork.name,
@@ -93,12 +94,13 @@ impl Machine {
             self.append_audit(context, "kept_newer_history", &id.to_string(), &detail);
             return;
         }
-        let what =
-            format!("{region} went on without a lease; what it wrote is kept as {}", fork.name);
-        let detail = format!("{what} ({} rows)", fork.rows);
+        let detail = format!(
+            "{region} went on without a lease; what it wrote is kept as {} ({} rows)",
+            fork.name, fork.rows
+        );
         self.append_audit(context, "wrote_apart", &id.to_string(), &detail);
         if !has_review {
-            self.create_review(context, id, what);
+            self.create_review(context, id, Conflict::WroteApart { region, fork: fork.name });
         }
     }
 
@@ -115,18 +117,14 @@ impl Machine {
         if all_reached && forks.is_empty() {
             return; // Every sink was reached and the new holder has all records, so there is no loss to audit.
         }
-        let kept = forks.iter().map(|fork| {
-            format!("{} (records {}–{}, {} rows)", fork.name, fork.from_seq, fork.to_seq, fork.rows)
-        });
-        let kept: Vec<String> = kept.collect();
-        let detail = match kept.is_empty() {
+        let detail = match forks.is_empty() {
             true => format!("nothing was lost; told before: {estimate}"),
             false => {
-                let kept = kept.join(", ");
-                let what =
-                    format!("{rows} rows in {records} records are no part of it and kept: {kept}");
-                let review = self.create_review(context, &scope, format!("{id}: {what}"));
-                format!("{what}; review {review}; told before: {estimate}")
+                let what = Conflict::Forks { promotion: id, rows, records, forks: forks.to_vec() };
+                let (review, kept) = (self.create_review(context, &scope, what), comma_list(forks));
+                format!(
+                    "{rows} rows in {records} records are no part of it and kept: {kept}; review {review}; told before: {estimate}"
+                )
             }
         };
         self.append_audit(context, "settled", &id.to_string(), &detail);
@@ -246,7 +244,7 @@ mod tests {
         let detail = &loss_audit_entries(&world)[0].detail;
         assert!(detail.contains("warm-global-0.1 (records"), "{detail}");
         let review = &world.machine.reviews()[&1];
-        assert!(review.what.starts_with("P-1: 7 rows in 2 records"), "{review:?}");
+        assert!(review.what.raw().starts_with("P-1: 7 rows in 2 records"), "{review:?}");
         let decide = |decision: &str| {
             Command::DecideReview(DecideReview { review: 1, decision: decision.to_owned() })
         };

@@ -6,7 +6,9 @@
 use super::{ApplyContext, Machine};
 use crate::model::config::ClusterId;
 use crate::model::record::RecordKey;
-use crate::model::refusal::{Refusal, invalid};
+use crate::model::refusal::Operation;
+use crate::model::refusal::Problem;
+use crate::model::refusal::Refusal;
 use crate::model::report::ScopeReport;
 use crate::model::restore::{Progress, Restored};
 use crate::model::rules::RuleChange;
@@ -39,17 +41,13 @@ impl Machine {
     }
 
     pub(super) fn may_adopt(&self) -> Result<(), Refusal> {
-        let refuse = |why: String| Err(invalid("adoption", why));
         let foreign: Vec<&Scope> =
             self.scopes.values().filter(|scope| self.foreign_token(scope).is_some()).collect();
-        if foreign.is_empty() {
-            return refuse("no worker reports data from another cluster".to_owned());
-        }
+        Operation::Adopt.require(!foreign.is_empty(), Problem::NothingToAdopt)?;
         for scope in foreign {
-            let (id, needed) = (&scope.id, scope.sinks_needed());
-            if self.trusted_sinks(scope).count() < needed {
-                return refuse(format!("{id} needs the workers of {needed} regions; start them"));
-            }
+            let regions = scope.sinks_needed();
+            let too_few = Problem::TooFewWorkers { scope: scope.id.clone(), regions };
+            Operation::Adopt.require(self.trusted_sinks(scope).count() >= regions, too_few)?;
         }
         Ok(())
     }

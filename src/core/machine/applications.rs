@@ -1,13 +1,13 @@
 //! Queries about application scopes: service grants, and the state of jobs.
 
 use crate::machine::Machine;
-use crate::model::application::{JobState, KEPT_UNTIL_NEXT_RUN, ServiceGrants};
+use crate::model::application::{JobState, ServiceGrants};
 use crate::model::refusal::Refusal;
 use crate::model::report::ScopeReport;
 use crate::model::roster::Roster;
+use crate::model::scope::KeptUntil;
 use crate::model::scope::{Scope, ScopeId};
 use crate::model::users::OperatorId;
-use crate::types::feature::{COMPLETE_ROSTER_SINCE, LIVENESS_SINCE};
 use crate::types::region::RegionName;
 use crate::types::text::comma_list;
 use crate::types::time::LogTime;
@@ -25,17 +25,14 @@ impl Machine {
     ) -> Result<(), Refusal> {
         let config = &self.cluster().ok_or(Refusal::NotFounded)?.config;
         let Some(policy) = config.scopes.get(id) else {
-            let known = config.scopes.keys().filter(|it| it.is_application());
-            let known = known.map(ToString::to_string).reduce(|all, it| format!("{all}, {it}"));
-            let known = known.unwrap_or_else(|| "no application scope".to_owned());
+            let known = config.scopes.keys().filter(|it| it.is_application()).cloned().collect();
             return Err(Refusal::NoScope { scope: id.clone(), known });
         };
         if !self.is_granted(service, id) {
             return Err(Refusal::NotGranted { service: service.to_owned(), scope: id.clone() });
         }
         if !policy.members.contains(region) {
-            let (region, scope, members) =
-                (region.clone(), id.clone(), comma_list(&policy.members));
+            let (region, scope, members) = (region.clone(), id.clone(), policy.members.clone());
             return Err(Refusal::NotAMember { region, scope, members });
         }
         Ok(())
@@ -45,16 +42,15 @@ impl Machine {
     pub fn is_job(&self, scope: &Scope) -> bool {
         let holder = scope.lease.as_ref().and_then(|lease| self.sessions().get(&lease.holder));
         let report = holder.and_then(|session| session.report.scopes.get(&scope.id));
-        self.has_cluster_version(LIVENESS_SINCE)
-            && scope.id.is_application()
-            && (scope.kept_until == Some(KEPT_UNTIL_NEXT_RUN)
-                || report.is_some_and(|it| it.job().is_some()))
+        scope.id.is_application()
+            && (scope.kept_until == Some(KeptUntil::NextRun)
+                || report.is_some_and(|it| it.job.is_some()))
     }
 
     /// Returns since when a process has been waiting for the lease of a scope whose job is between two runs. Processes
     /// whose job has already been granted the scope in the current period are ignored.
     pub fn awaited_since(&self, scope: &Scope) -> Option<LogTime> {
-        let is_waiting = |report: &ScopeReport| report.job() != Some(JobState::Granted);
+        let is_waiting = |report: &ScopeReport| report.job != Some(JobState::Granted);
         let sessions = self.live_sessions();
         let waiting = sessions.filter(|it| it.report.scopes.get(&scope.id).is_some_and(is_waiting));
         waiting.map(|session| session.opened_at.max(scope.phase_since)).min()
@@ -74,7 +70,6 @@ impl Machine {
                 || roster.is_suspended(&OperatorId::of_service(service))
         };
         self.cluster().is_some_and(|it| names(&it.config.services))
-            && !(self.has_cluster_version(COMPLETE_ROSTER_SINCE)
-                && self.roster().is_some_and(is_withdrawn))
+            && !(self.roster().is_some_and(is_withdrawn))
     }
 }

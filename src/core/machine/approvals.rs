@@ -1,9 +1,9 @@
 //! Approvals of promotions: permission checks, and checks that the approved plan, holder and possible loss are
 //! unchanged.
 
-use super::promotions::is_blank;
 use super::{ApplyContext, Machine};
 use crate::machine::decide::{self, MoveRequest};
+use crate::model::approvals::Approval;
 use crate::model::audit::sentence;
 use crate::model::command::{Approve, CommandResult, Outcome};
 use crate::model::decision::{Decision, PredicateName};
@@ -12,7 +12,6 @@ use crate::model::refusal::Refusal;
 use crate::model::scope::ScopeId;
 use crate::model::statement::ProposalId;
 use crate::model::users::{OperatorId, Role};
-use crate::types::feature::{ALL_MEMBERS_ROLE_SINCE, SUPERSEDING_SINCE};
 use crate::types::region::RegionName;
 
 impl Machine {
@@ -21,30 +20,12 @@ impl Machine {
         context: &mut ApplyContext,
         approve: &Approve,
     ) -> CommandResult {
-        let operator = context.require_user(Role::Approver)?;
-        let promotion = self.promotion(approve.promotion)?.clone();
-        self.require_waiting(&promotion)?;
-        let request = ProposalId::Promotion(promotion.id);
-        self.require_signature(context, request)?;
-        self.require_role(&operator, Role::Approver, &promotion.scope, Some(&promotion.to))?;
-        if promotion.approvals.contains_key(&operator) {
-            return Err(Refusal::SamePerson { operator, promotion: promotion.id });
-        }
-        // With signed approvals, the requester signs after the request and need not give a reason either.
-        if promotion.reason.is_none()
-            && promotion.requester != *context.actor
-            && promotion.approvals.values().all(|a| a.is_without_reason())
-            && is_blank(&approve.reason)
-        {
-            return Err(Refusal::ReasonMissing { what: format!("approving {}", promotion.id) });
-        }
-        self.void_if_approvals_outdated(context, promotion.id)?;
+        let (request, promotion) = (ProposalId::Promotion(approve.promotion), approve.promotion);
+        let (operator, approval) =
+            self.check_approval(context, request, &approve.reason, &approve.certificate)?;
+        self.void_if_approvals_outdated(context, promotion)?;
         self.record_signature(context, request);
-        let approval = promotion::Approval {
-            at: context.at,
-            reason: approve.reason.clone().map(Into::into),
-            certificate: approve.certificate.clone(),
-        };
+        let promotion = self.promotion(promotion)?.clone();
         self.change_promotion(context, promotion.id, |p| {
             p.approvals.insert(operator, approval);
         });
@@ -55,11 +36,58 @@ impl Machine {
         if people_missing == 0 {
             // Audit the evidence at the time of approval, in addition to the evidence at the time of the request.
             let decision = decide::decide(self, &MoveRequest::of(&promotion))?;
-            let evidence = sentence::evidence(&decision);
+            let evidence = sentence::evidence(&decision, context.wording);
             self.append_audit(context, "evidence", &promotion.id.to_string(), &evidence);
             self.start_promotion(context, promotion.id);
         }
         Ok(Outcome::Promotion { id: promotion.id, people_missing })
+    }
+
+    /// Checks that the acting user may approve a waiting promotion or rule change, and returns the user's approval.
+    pub(super) fn check_approval(
+        &self,
+        context: &ApplyContext,
+        request: ProposalId,
+        reason: &Option<String>,
+        certificate: &Option<String>,
+    ) -> Result<(OperatorId, Approval), Refusal> {
+        let user = context.require_user(Role::Approver)?;
+        let (approvals, requester, has_reason) = match request {
+            ProposalId::Promotion(id) => {
+                let promotion = self.promotion(id)?;
+                self.require_waiting(promotion)?;
+                (&promotion.approvals, &promotion.requester, promotion.reason.is_some())
+            }
+            ProposalId::Rule(id) => {
+                let rule = self.waiting_rule(id)?;
+                (&rule.approvals, &rule.requester, rule.reason.is_some())
+            }
+        };
+        self.require_approver(&user, request)?;
+        self.require_signature(context, request)?;
+        let approval = Approval {
+            at: context.at,
+            reason: reason.clone().map(Into::into),
+            certificate: certificate.clone(),
+        };
+        // With signed approvals, the requester signs after the request and need not give a reason either.
+        approvals.check_new(request, &user, &approval, has_reason || requester == context.actor)?;
+        Ok((user, approval))
+    }
+
+    /// Checks that a user has the role to approve a request.
+    pub(super) fn require_approver(
+        &self,
+        user: &OperatorId,
+        request: ProposalId,
+    ) -> Result<(), Refusal> {
+        match request {
+            ProposalId::Promotion(id) => {
+                let Promotion { scope, to, .. } = self.promotion(id)?;
+                self.require_role(user, Role::Approver, scope, Some(to))
+            }
+            ProposalId::Rule(id) => self.require_rule_approver(user, id),
+        }
     }
 
     /// Checks that a promotion's approvals are still valid. Ends the promotion as void if something that users
@@ -87,27 +115,16 @@ impl Machine {
     }
 
     pub(super) fn require_waiting(&self, promotion: &Promotion) -> Result<(), Refusal> {
-        let over = |outcome: String| Refusal::Ended { promotion: promotion.id, outcome };
+        let over = |outcome| Refusal::Ended { promotion: promotion.id, outcome };
         match &promotion.state {
             State::Waiting => {}
-            State::Running => {
-                return Err(Refusal::TooLate {
-                    promotion: promotion.id,
-                    step: "its people".to_owned(),
-                    hint: "it runs already".to_owned(),
-                });
-            }
-            State::Ended(promotion::PromotionOutcome::Superseded { by })
-                if self.has_cluster_version(SUPERSEDING_SINCE) =>
-            {
-                return Err(over(format!("superseded by {by}")));
-            }
-            State::Ended(outcome) => return Err(over(outcome.as_str().to_owned())),
+            State::Running => return Err(Refusal::TooLate { promotion: promotion.id, step: None }),
+            State::Ended(outcome) => return Err(over(outcome.clone())),
         }
         // The request expires as soon as either clock reaches its deadline.
         let now = self.clock.now;
         if now.log >= promotion.expires_log || now.wall >= promotion.expires_wall {
-            return Err(over("expired".to_owned()));
+            return Err(over(promotion::PromotionOutcome::Expired));
         }
         Ok(())
     }
@@ -134,9 +151,7 @@ impl Machine {
         scope: &ScopeId,
     ) -> Result<(), Refusal> {
         self.require_role(operator, role, scope, None)?;
-        // Before cluster version 3, a role for one target region is enough.
-        let members =
-            self.scopes.get(scope).filter(|_| self.has_cluster_version(ALL_MEMBERS_ROLE_SINCE));
+        let members = self.scopes.get(scope);
         let mut regions = members.iter().flat_map(|scope| &scope.policy.members);
         regions.try_for_each(|region| self.require_role(operator, role, scope, Some(region)))
     }
@@ -167,10 +182,7 @@ impl Machine {
     /// currently fails; the promotion then keeps waiting.
     pub(super) fn check_approvals_still_valid(&self, promotion: &Promotion) -> Result<(), Refusal> {
         let decision = decide::decide(self, &MoveRequest::of(promotion))?;
-        let now = self.approval_terms(&decision);
-        let mut facts = promotion.bound.clone();
-        facts.verdicts.clear();
-        let mut differences = facts.differences(&now);
+        let mut differences = promotion.bound.differences(&self.approval_terms(&decision));
         differences.extend(self.revoked_approver(promotion));
         differences.extend(self.insufficient_signatures(promotion));
         if !differences.is_empty() {

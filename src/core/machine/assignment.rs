@@ -5,14 +5,13 @@ use crate::model::config::ClusterConfig;
 use crate::model::config::market::{Assignment, AssignmentVersion};
 use crate::model::scope::{ScopeId, Tier};
 use crate::model::universe::{Universe, UniverseFilter, UniverseSpan, UniverseTask};
-use crate::types::feature::MARKET_SINCE;
 use crate::types::region::RegionName;
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Assignment {
-    /// Returns a region's assignment, or `None` until the cluster has [`MARKET_SINCE`].
+    /// Returns a region's assignment, or `None` before initialization.
     pub fn of(machine: &Machine, region: &RegionName) -> Option<Self> {
-        let cluster = machine.cluster().filter(|cluster| cluster.version >= MARKET_SINCE)?;
+        let cluster = machine.cluster()?;
         let ClusterConfig { version, regions, market, .. } = &cluster.config;
         let data = machine.scopes().values().filter(|scope| !scope.id.is_application());
         let own = data.filter(|scope| scope.policy.members.contains(region));

@@ -1,13 +1,15 @@
 //! Appends entries to the audit log, including entries for refused commands.
 
 use super::{ApplyContext, Machine};
+use crate::model::audit::sentence::AuditFact;
 use crate::model::audit::{AuditEntry, IN_MEMORY_ENTRIES_MAX, marks};
 use crate::model::command::{Command, CommandResult, Outcome, TurnedAway};
 use crate::model::config::edit::format_duration;
 use crate::model::record::RecordKey;
-use crate::model::refusal::{Refusal, invalid};
+use crate::model::refusal::Operation;
+use crate::model::refusal::Problem;
+use crate::model::refusal::Refusal;
 use crate::model::users::{Actor, Role};
-use crate::types::feature::EXACT_DURATIONS_SINCE;
 use crate::types::position::Hash;
 use crate::types::time::Millis;
 use std::fmt::Display;
@@ -16,18 +18,8 @@ use std::fmt::Display;
 const REFUSAL_DEDUP_WINDOW: Millis = Millis::secs(60);
 
 impl Machine {
-    /// Formats a duration as users type it. Refusals are hashed into the audit chain, so the older format is kept
-    /// before cluster version 3.
-    pub(super) fn format_duration(&self, span: Millis) -> String {
-        if self.has_cluster_version(EXACT_DURATIONS_SINCE) {
-            format_duration(span)
-        } else {
-            span.to_string()
-        }
-    }
-
     /// Appends an audit entry for the actor of the current log entry.
-    pub(super) fn append_audit(
+    pub(crate) fn append_audit(
         &mut self,
         context: &mut ApplyContext,
         action: &str,
@@ -118,7 +110,11 @@ impl Machine {
         refusal: &Refusal,
     ) {
         let Some(subject) = command.audit_subject() else { return };
-        let detail = format!("{}: {refusal}", refusal.kind());
+        let detail = format!(
+            "{}: {}",
+            refusal.kind(),
+            (context.wording)(AuditFact::Refusal(command, refusal))
+        );
         self.append_refusal_once(context, context.actor.clone(), &subject, &detail);
     }
 
@@ -131,13 +127,10 @@ impl Machine {
         if !matches!(context.actor, Actor::Node(_)) {
             return Err(context.not_allowed(Role::Admin));
         }
-        let lengths = [
-            ("subject", denial.subject.len(), TurnedAway::SUBJECT_MAX),
-            ("reason", denial.why.len(), TurnedAway::WHY_MAX),
-        ];
-        if let Some((what, _, most)) = lengths.into_iter().find(|(_, is, most)| is > most) {
-            let why = format!("is longer than {most} bytes");
-            return Err(invalid(what, why));
+        for (text, max_bytes) in
+            [(&denial.subject, TurnedAway::SUBJECT_MAX), (&denial.why, TurnedAway::WHY_MAX)]
+        {
+            Operation::Record.require(text.len() <= max_bytes, Problem::TooLong { max_bytes })?;
         }
         self.append_refusal_once(context, denial.who.clone(), &denial.subject, &denial.why);
         Ok(Outcome::Done)

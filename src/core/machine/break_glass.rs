@@ -5,12 +5,12 @@ use crate::model::break_glass::BrokenGlass;
 use crate::model::command::{Approve, BreakGlass, CommandResult, Outcome, ReviewGlass};
 use crate::model::promotion::{Kind, PromotionId, State};
 use crate::model::record::RecordKey;
-use crate::model::refusal::{Refusal, invalid};
+use crate::model::refusal::Operation;
+use crate::model::refusal::Problem;
+use crate::model::refusal::Refusal;
 use crate::model::statement::ProposalId;
 use crate::model::users::{OperatorId, Role};
 use std::collections::BTreeMap;
-
-pub(super) const NO_REVIEW_DUE: &str = "nobody moved it alone, or it was reviewed";
 
 impl Machine {
     /// Returns the break-glass promotions that a second approver has not reviewed yet.
@@ -27,18 +27,12 @@ impl Machine {
         let id = request.promotion;
         let promotion = self.promotion(id)?;
         self.require_signature(context, ProposalId::Promotion(id))?;
-        let refuse = |why: String| Err(invalid(format!("breaking the glass for {id}"), why));
-        if promotion.kind == Kind::Switchover {
-            return refuse("a switchover can wait: its holder answers".to_owned());
-        }
-        if request.reason.trim().is_empty() {
-            return Err(Refusal::ReasonMissing { what: format!("breaking the glass for {id}") });
-        }
+        let operation = || Operation::BreakGlass { promotion: id };
+        operation().require(promotion.kind != Kind::Switchover, Problem::NotAnOutage)?;
+        operation().require_reason(&request.reason)?;
         if let Some(open) = self.unreviewed_break_glass.values().find(|glass| glass.by == by) {
-            let (open, at) = (open.promotion, open.at.wall);
-            return refuse(format!(
-                "nobody has looked at {open} yet, which {by} moved alone at {at}: cryptorun replication review {open}"
-            ));
+            let (promotion, at) = (open.promotion, open.at.wall);
+            return Err(operation().refuse(Problem::UnreviewedGlass { promotion, by, at }));
         }
         // Break-glass counts as this user's approval and passes the same checks. Other approvals are then waived.
         if !promotion.approvals.contains_key(&by) {
@@ -85,23 +79,30 @@ impl Machine {
     ) -> CommandResult {
         let who = context.require_user(Role::Approver)?;
         let id = review.promotion;
-        let refusal = |why: &str| invalid(format!("reviewing {id}"), why);
+        let operation = || Operation::ReviewGlass { promotion: id };
         let promotion = self.promotion(id)?;
         self.require_signature(context, ProposalId::Promotion(id))?;
         self.require_role(&who, Role::Approver, &promotion.scope, Some(&promotion.to))?;
         let glass = self.unreviewed_break_glass.get(&id);
-        let glass = glass.ok_or_else(|| refusal(NO_REVIEW_DUE))?;
-        if glass.by == who {
-            return Err(refusal("whoever moved it alone does not review it"));
-        }
-        if review.reason.trim().is_empty() {
-            return Err(Refusal::ReasonMissing { what: format!("reviewing {id}") });
-        }
+        let glass = glass.ok_or_else(|| operation().refuse(self.why_no_review(id)))?;
+        operation().require(glass.by != who, Problem::OwnBreakGlass)?;
+        operation().require_reason(&review.reason)?;
         let detail = format!("moved alone by {}: {}", glass.by, review.reason);
         self.record_signature(context, ProposalId::Promotion(id));
         self.unreviewed_break_glass.remove(&id);
         context.mark_record_changed(RecordKey::Glass(id));
         self.append_audit(context, "review", &id.to_string(), &detail);
         Ok(Outcome::Done)
+    }
+
+    fn why_no_review(&self, promotion: PromotionId) -> Problem {
+        let subject = promotion.to_string();
+        let mut entries = self.audit().values().rev().filter(|it| it.subject == subject);
+        let found = entries.find_map(|it| match it.action.as_str() {
+            "review" => Some(Problem::Reviewed { by: it.actor.clone() }),
+            "request" => Some(Problem::NoBreakGlass),
+            _ => None,
+        });
+        found.unwrap_or(Problem::NoReviewDue)
     }
 }

@@ -3,12 +3,14 @@
 use super::{ApplyContext, Machine};
 use crate::model::config::ClusterConfig;
 use crate::model::config::edit::Edit;
+use crate::model::promotion::TermChange;
 use crate::model::promotion::{Difference, Promotion, State};
 use crate::model::record::RecordKey;
-use crate::model::refusal::{Refusal, invalid};
+use crate::model::refusal::Operation;
+use crate::model::refusal::Problem;
+use crate::model::refusal::Refusal;
 use crate::model::rules::{RuleChange, RuleId};
 use crate::model::users::{Actor, OperatorId, Role};
-use crate::types::feature::MASKED_SECRETS_SINCE;
 
 impl Machine {
     /// Returns the configuration that the edits would produce.
@@ -17,13 +19,13 @@ impl Machine {
     /// An edit does not fit the current configuration, the edits change nothing, or too few users would be left to move
     /// a scope or to change the configuration again.
     pub fn edited_config(&self, edits: &[Edit]) -> Result<ClusterConfig, Refusal> {
-        let refusal = |why: String| invalid("configuration", why);
+        let refusal = |why| Operation::Configure.refuse(why);
         let cluster = self.cluster.as_ref().ok_or(Refusal::NotFounded)?;
         let mut config = cluster.config.clone();
         let applied = edits.iter().try_for_each(|edit| edit.apply(&mut config));
-        applied.map_err(|error| refusal(error.to_string()))?;
+        applied.map_err(|error| refusal(Problem::Edit { error }))?;
         if config == cluster.config {
-            return Err(refusal("nothing would change".to_owned()));
+            return Err(refusal(Problem::NoChange));
         }
         match config.unmovable_scopes().into_iter().chain(config.lockout_reason()).next() {
             Some(why) => Err(refusal(why)),
@@ -46,7 +48,11 @@ impl Machine {
                     self.change_scope(context, id, |scope| becomes.apply_to(&mut scope.policy));
                     let is_gone =
                         |it: &Promotion| it.scope == *id && !becomes.members.contains(&it.to);
-                    self.void_promotions(context, is_gone, &format!("scopes.{id}.members"));
+                    self.void_promotions(
+                        context,
+                        is_gone,
+                        TermChange::TargetRemoved { scope: id.clone() },
+                    );
                 }
                 Edit::Region { name, was: None, .. } => self.add_region(context, name),
                 Edit::Region { name, becomes: None, .. } => self.remove_region(context, name),
@@ -56,15 +62,7 @@ impl Machine {
         let version = config.version;
         let before = self.cluster.as_mut().map(|it| std::mem::replace(&mut it.config, config));
         context.mark_record_changed(RecordKey::Cluster);
-        let masks = self.has_cluster_version(MASKED_SECRETS_SINCE); // Older releases audit URLs with their secrets.
-        let shown = |edit: &Edit| {
-            if masks {
-                edit.redacted_for_rule(rule).describe_changes()
-            } else {
-                edit.describe_changes()
-            }
-        };
-        for line in edits.iter().flat_map(shown) {
+        for line in edits.iter().flat_map(|edit| edit.redacted_for_rule(rule).describe_changes()) {
             let detail = format!("{line} ({rule})");
             self.append_audit(context, "configure", &version.to_string(), &detail);
         }
@@ -92,11 +90,11 @@ impl Machine {
             self.require_role(who, role, &promotion.scope, Some(&promotion.to)).is_ok()
         };
         let gone = promotion.approvals.keys().find(|who| !has_role(who))?;
-        Some(revoked_user_difference(gone))
+        Some(TermChange::ApproverLeft { user: gone.clone() }.into())
     }
 
     /// Returns the change that voids a rule change's approvals, if one of its approvers has lost the required role.
-    pub(super) fn revoked_rule_approver(&self, rule: &RuleChange) -> Option<Difference> {
+    pub(super) fn revoked_rule_approver(&self, rule: &RuleChange) -> Option<Problem> {
         let has_role = |who: &OperatorId| {
             // The requester's signature counts only as an approver's.
             if rule.requester == Actor::Person(who.clone()) && !self.is_signed_change(&rule.change)
@@ -106,11 +104,9 @@ impl Machine {
                 self.require_rule_approver(who, rule.id).is_ok()
             }
         };
-        rule.approvals.keys().find(|who| !has_role(who)).map(revoked_user_difference)
+        rule.approvals
+            .keys()
+            .find(|who| !has_role(who))
+            .map(|user| Problem::ApproverLeft { user: user.clone() })
     }
-}
-
-fn revoked_user_difference(who: &OperatorId) -> Difference {
-    let (bound, now) = ("may agree to it".to_owned(), "may not any more".to_owned());
-    Difference { field: format!("people.{who}"), bound, now }
 }

@@ -7,17 +7,17 @@ use crate::model::data_act::{
     DECIDE_BREAK, DESTRUCTIVE_ACTIONS, DataAct, DataPermit, IMPORT, MARK_LOST, REVERT_IMPORT,
     REVERT_OWN_IMPORT, ROLL_BACK,
 };
-use crate::model::refusal::{Refusal, invalid};
+use crate::model::refusal::Operation;
+use crate::model::refusal::Problem;
+use crate::model::refusal::Refusal;
 use crate::model::report::ScopeReport;
 use crate::model::roster::Roster;
 use crate::model::rules::{RuleDiff, RuleId};
 use crate::model::scope::ScopeId;
-use crate::types::feature::{
-    CHECKS_SINCE, COMPLETE_ROSTER_SINCE, PAST_FAILURES_SINCE, PRICE_BREAKS_SINCE,
-};
 use crate::types::region::RegionName;
 
-const AUDITABLE_DATA_ACTIONS: [&str; 4] = [IMPORT, REVERT_IMPORT, MARK_LOST, ROLL_BACK];
+const AUDITABLE_DATA_ACTIONS: [&str; 5] =
+    [IMPORT, REVERT_IMPORT, MARK_LOST, ROLL_BACK, DECIDE_BREAK];
 const TEXT_BYTES_MAX: usize = 2_000;
 /// The most changes in one permit. Each is repeated in the statement and in several audit entries.
 const PERMIT_DETAILS_MAX: usize = 100;
@@ -31,17 +31,14 @@ impl Machine {
         self.require_own_session(context, &request.session)?;
         let DataAct { scope, action, by, detail } = &request.act;
         self.scope(scope)?;
-        let is_own = action == REVERT_OWN_IMPORT && self.has_cluster_version(COMPLETE_ROSTER_SINCE);
+        let is_own = action == REVERT_OWN_IMPORT;
         let action = if is_own { REVERT_IMPORT } else { action };
-        let is_known = AUDITABLE_DATA_ACTIONS.contains(&action)
-            || action == DECIDE_BREAK && self.has_cluster_version(PRICE_BREAKS_SINCE);
-        if !is_known || !fits(by) || !fits(detail) {
-            let why = format!(
-                "must be one of {}, in at most {TEXT_BYTES_MAX} bytes",
-                AUDITABLE_DATA_ACTIONS.join(", ")
-            );
-            return Err(invalid("the act", why));
-        }
+        Operation::Record.require(
+            AUDITABLE_DATA_ACTIONS.contains(&action),
+            unknown_action(&AUDITABLE_DATA_ACTIONS),
+        )?;
+        Operation::Record
+            .require(fits(by) && fits(detail), Problem::TooLong { max_bytes: TEXT_BYTES_MAX })?;
         let mut detail = format!("by {by}: {detail}");
         if DESTRUCTIVE_ACTIONS.contains(&action) && !is_own && self.guards_history() {
             detail += &format!(" ({})", self.require_data_permit(&request.act)?);
@@ -53,25 +50,21 @@ impl Machine {
     pub(super) fn validate_data_permit(&self, permit: &DataPermit) -> Result<(), Refusal> {
         let DataPermit { scope, action, details } = permit;
         self.scope(scope)?;
-        let why = if !self.guards_history() {
-            "this cluster needs none".to_owned()
-        } else if !DESTRUCTIVE_ACTIONS.contains(&action.as_str()) {
-            format!("its action must be one of {}", DESTRUCTIVE_ACTIONS.join(", "))
-        } else if !(1..=PERMIT_DETAILS_MAX).contains(&details.len())
-            || !details.iter().all(|it| fits(it))
-        {
-            format!(
-                "it must name 1 to {PERMIT_DETAILS_MAX} changes, each in at most {TEXT_BYTES_MAX} bytes"
-            )
-        } else {
-            return Ok(());
-        };
-        Err(invalid("the permit", why))
+        Operation::Permit.require(self.guards_history(), Problem::NoPermitNeeded)?;
+        Operation::Permit.require(
+            DESTRUCTIVE_ACTIONS.contains(&action.as_str()),
+            unknown_action(&DESTRUCTIVE_ACTIONS),
+        )?;
+        let is_bounded =
+            (1..=PERMIT_DETAILS_MAX).contains(&details.len()) && details.iter().all(|it| fits(it));
+        Operation::Permit.require(
+            is_bounded,
+            Problem::PermitSize { changes: PERMIT_DETAILS_MAX, max_bytes: TEXT_BYTES_MAX },
+        )
     }
 
     fn guards_history(&self) -> bool {
-        self.has_cluster_version(COMPLETE_ROSTER_SINCE)
-            && self.roster().is_some_and(Roster::binds_each_user)
+        self.roster().is_some_and(Roster::binds_each_user)
     }
 
     /// Returns the rule change that allows an act. A permit is not used up, so that an interrupted act can be repeated.
@@ -92,15 +85,15 @@ impl Machine {
         before: Option<&ScopeReport>,
         after: &ScopeReport,
     ) {
-        let is_unchanged = before.is_some_and(|before| before.checks == after.checks);
-        if is_unchanged || !self.has_cluster_version(CHECKS_SINCE) {
+        let is_audited = |check: Check| check.is_about_integrity() || check == Check::Writable;
+        if before.is_some_and(|it| {
+            (&it.results, &it.past_failures) == (&after.results, &after.past_failures)
+        }) {
             return;
         }
-        let has_past_failures = self.has_cluster_version(PAST_FAILURES_SINCE);
-        let is_audited = |check: Check| check.is_about_integrity() || check == Check::Writable;
-        for (check, result) in after.results().filter(|(check, _)| is_audited(*check)) {
-            let failed = before.and_then(|it| it.check(check)).is_some_and(|it| it.is_failure());
-            let past = after.past_failure(check).filter(|_| has_past_failures);
+        for (check, result) in after.results.iter().filter(|(check, _)| is_audited(**check)) {
+            let failed = before.is_some_and(|it| it.fails(*check));
+            let past = after.past_failures.get(check).map(String::as_str);
             let cause = if result.is_failure() { Some(result.cause()) } else { past };
             let subject = scope.to_string();
             if let Some(cause) = cause.filter(|_| !failed) {
@@ -116,6 +109,10 @@ impl Machine {
             }
         }
     }
+}
+
+fn unknown_action(known: &[&str]) -> Problem {
+    Problem::UnknownAction { known: known.iter().map(ToString::to_string).collect() }
 }
 
 fn fits(text: &str) -> bool {

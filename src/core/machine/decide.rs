@@ -7,6 +7,8 @@
 mod loss;
 mod view;
 
+use crate::model::decision::Unmet;
+use crate::model::refusal::Problem;
 pub use loss::{missing_data, newest_data_age};
 
 use crate::machine::Machine;
@@ -19,7 +21,6 @@ use crate::model::promotion::{Kind, Promotion, PromotionId};
 use crate::model::refusal::Refusal;
 use crate::model::scope::{Scope, ScopeId};
 use crate::model::users::{Actor, OperatorId};
-use crate::types::feature::{POLICY_FINGERPRINT_SINCE, PROMOTION_IN_PLACE_SINCE};
 use crate::types::region::RegionName;
 use view::DecisionInputs;
 
@@ -101,6 +102,16 @@ pub fn decide(machine: &Machine, request: &MoveRequest) -> Result<Decision, Refu
     Ok(decision)
 }
 
+/// Returns the first reason for which a move would be refused now, apart from missing approvals.
+pub fn obstacle(machine: &Machine, request: &MoveRequest) -> Option<Problem> {
+    match decide(machine, request) {
+        Ok(decision) => {
+            decision.blocking().next().map(|it| Problem::Unmet { condition: Box::new(it.clone()) })
+        }
+        Err(refusal) => Some(Problem::Refused { refusal: Box::new(refusal) }),
+    }
+}
+
 /// Evaluates every condition of a move. The returned decision does not yet list the `changes` that would allow a
 /// refused move.
 fn evaluate_predicates(machine: &Machine, scope: &Scope, request: &MoveRequest) -> Decision {
@@ -136,11 +147,10 @@ fn evaluate_predicates(machine: &Machine, scope: &Scope, request: &MoveRequest) 
     }
     predicates.extend(view.restore_predicate());
     predicates.extend(view.drain_predicate());
-    let version = match machine.cluster() {
-        // The release of cluster version 1 binds the plan to the version of the whole configuration.
-        Some(cluster) if cluster.version < POLICY_FINGERPRINT_SINCE => cluster.config.version,
-        _ => scope.policy.fingerprint().into(),
-    };
+    for predicate in predicates.iter_mut().filter(|it| it.blocks()) {
+        predicate.unmet = Unmet::of(&predicate.value, &predicate.threshold);
+    }
+    let version = scope.policy.fingerprint().into();
     let plan =
         Plan::new(&scope.id, request.kind, (&scope.assigned, &request.to), &scope.policy, version);
     let plan = if only_assigns { plan.assignment_only() } else { plan };
@@ -241,9 +251,7 @@ fn is_grant_in_assigned_region(machine: &Machine, scope: &Scope, request: &MoveR
         Some(id) => machine.promotions().get(&id).is_some_and(|it| it.from == it.to),
         None => request.by.person().is_some() && machine.live_lease(&scope.id).is_none(),
     };
-    machine.has_cluster_version(PROMOTION_IN_PLACE_SINCE)
-        && scope.assigned == request.to
-        && is_requested
+    scope.assigned == request.to && is_requested
 }
 
 /// Returns whether the holder has a live lease and a fresh report, and can write a barrier.

@@ -4,7 +4,9 @@ use crate::machine::Machine;
 use crate::machine::decide::{self, MoveRequest, Requester};
 use crate::model::decision::{Choice, Predicate};
 use crate::model::drain::{Move, Stage};
+use crate::model::promotion::Reason;
 use crate::model::promotion::{Kind, Promotion, PromotionOutcome, State};
+use crate::model::refusal::Problem;
 use crate::model::scope::Scope;
 use crate::model::users::OperatorId;
 use crate::types::region::RegionName;
@@ -13,16 +15,6 @@ use crate::types::time::{Millis, Stamp};
 
 /// Delay before a drain retries a failed switchover.
 const RETRY_DELAY: Millis = Millis::secs(30);
-
-/// The reason why a scope cannot leave a drained region.
-#[derive(Debug, thiserror::Error)]
-enum NoTarget {
-    #[error("its data may not leave this region")]
-    MustStayInRegion,
-    /// A move to every target region is refused. The fields are the first target and the reason for its refusal.
-    #[error("{0}: {1}")]
-    Refused(RegionName, String),
-}
 
 /// Returns the move that each of a region's scopes would make if the given user drained the region now.
 pub fn plan_moves(machine: &Machine, region: &RegionName, by: &OperatorId) -> Vec<Move> {
@@ -33,7 +25,7 @@ pub fn plan_moves(machine: &Machine, region: &RegionName, by: &OperatorId) -> Ve
             scope: scope.id.clone(),
             to: None,
             stays: targets(scope).next().is_none(),
-            why: Some(why.to_string()),
+            why: Some(why),
         },
     })
     .collect()
@@ -48,7 +40,7 @@ fn targets(scope: &Scope) -> impl Iterator<Item = &RegionName> {
 }
 
 /// Returns the allowed switchover target with the most data, or the reason why there is none.
-fn best_target(machine: &Machine, scope: &Scope, by: &OperatorId) -> Result<RegionName, NoTarget> {
+fn best_target(machine: &Machine, scope: &Scope, by: &OperatorId) -> Result<RegionName, Problem> {
     let mut best: Option<(u64, RegionName)> = None;
     let mut why = None;
     for to in targets(scope) {
@@ -59,10 +51,12 @@ fn best_target(machine: &Machine, scope: &Scope, by: &OperatorId) -> Result<Regi
                     best = Some((end, to.clone()));
                 }
             }
-            Some(reason) => why = why.or(Some(NoTarget::Refused(to.clone(), reason))),
+            Some(reason) => {
+                why = why.or(Some(Problem::TargetRefused { to: to.clone(), why: Box::new(reason) }))
+            }
         }
     }
-    best.map(|(_, to)| to).ok_or(why.unwrap_or(NoTarget::MustStayInRegion))
+    best.map(|(_, to)| to).ok_or(why.unwrap_or(Problem::Resident))
 }
 
 /// Returns why a switchover to a region would be refused now, or `None` if it is allowed.
@@ -71,18 +65,15 @@ fn refusal_reason(
     scope: &Scope,
     to: &RegionName,
     by: &OperatorId,
-) -> Option<String> {
-    let request =
-        MoveRequest::new(Kind::Switchover, &scope.id, to, Requester::PreApproved(by.clone()));
-    match decide::decide(machine, &request) {
-        Ok(decision) if decision.choice != Choice::Refuse => None,
-        Ok(decision) => decision.blocking().next().map(Predicate::to_string),
-        Err(refusal) => Some(refusal.to_string()),
-    }
+) -> Option<Problem> {
+    decide::obstacle(
+        machine,
+        &MoveRequest::new(Kind::Switchover, &scope.id, to, Requester::PreApproved(by.clone())),
+    )
 }
 
 /// Returns the target and the reason of the switchover that a drain needs now for a scope.
-pub fn next_move(machine: &Machine, scope: &Scope) -> Option<(RegionName, String)> {
+pub fn next_move(machine: &Machine, scope: &Scope) -> Option<(RegionName, Reason)> {
     let now = machine.now();
     let drain = machine.drains().values().find(|drain| match drain.stage {
         Stage::Away => drain.region == scope.assigned && drain.is_cordoned(now),
@@ -97,12 +88,11 @@ pub fn next_move(machine: &Machine, scope: &Scope) -> Option<(RegionName, String
             .is_none()
             .then(|| drain.region.clone())?,
     };
-    let why = raw_reason(&drain.reason);
-    let direction = match drain.stage {
-        Stage::Away => "is drained",
-        Stage::Back => "takes back what left it",
-    };
-    Some((to, format!("{} {direction} ({}): {why}", drain.region, drain.rule)))
+    let (region, rule, reason) = (drain.region.clone(), drain.rule, drain.reason.clone());
+    Some(match drain.stage {
+        Stage::Away => (to, Reason::Drained { region, rule, reason }),
+        Stage::Back => (to, Reason::DrainEnded { region, rule, reason }),
+    })
 }
 
 /// Returns whether the scope's last pre-approved switchover is still open, or failed within [`RETRY_DELAY`].

@@ -6,7 +6,9 @@ use crate::model::command::{CommandResult, Outcome, RestoreRegion};
 use crate::model::drain::{Drain, Stage};
 use crate::model::promotion::PromotionId;
 use crate::model::record::RecordKey;
-use crate::model::refusal::{Refusal, invalid};
+use crate::model::refusal::Operation;
+use crate::model::refusal::Problem;
+use crate::model::refusal::Refusal;
 use crate::model::report::RegionRecord;
 use crate::model::rules::RuleChange;
 use crate::model::scope::{PAUSE_MAX, Scope, ScopeId};
@@ -38,30 +40,26 @@ impl Machine {
     /// # Errors
     /// The region or the duration is invalid, or the drain would leave no quorum.
     pub fn may_drain(&self, region: &RegionName, span: Millis) -> Result<(), Refusal> {
-        let refuse = |why: String| Err(invalid(format!("draining {region}"), why));
+        let refuse = |why| Err(Operation::Drain { region: region.clone() }.refuse(why));
         if !self.regions.contains_key(region) {
-            return refuse("it is not configured".to_owned());
+            return refuse(Problem::UnknownRegion);
         }
         if span == Millis::ZERO || span > PAUSE_MAX {
-            let (span, most) = (self.format_duration(span), self.format_duration(PAUSE_MAX));
-            return refuse(format!("{span} is not between 1 ms and {most}"));
+            return refuse(Problem::Duration { span, max: PAUSE_MAX });
         }
         let now = self.clock.now;
         if let Some(drain) = self.drains.values().find(|drain| !drain.is_over(now)) {
             let (other, rule, until) = (&drain.region, drain.rule, drain.until_wall);
             return refuse(match other == region {
-                true => format!("it is drained until {until} ({rule})"),
-                false => format!(
-                    "{other} is, until {until} ({rule}), and two at once would leave no quorum: \
-                     cryptorun region restore {other}"
-                ),
+                true => Problem::Drained { until, rule },
+                false => Problem::OtherDrained { other: other.clone(), until, rule },
             });
         }
         let lost = |other: &&RegionName| {
             *other != region && diagnose::region_lost(self, other).is_some_and(|d| d.confirmed)
         };
         match self.regions.keys().find(lost) {
-            Some(other) => refuse(format!("{other} is lost, and two would leave no quorum")),
+            Some(other) => refuse(Problem::OtherLost { other: other.clone() }),
             None => Ok(()),
         }
     }
@@ -72,12 +70,13 @@ impl Machine {
         region: &RegionName,
         by: &OperatorId,
     ) -> Result<(), Refusal> {
-        let stuck = drain_plan::plan_moves(self, region, by)
-            .into_iter()
-            .find(|scope| scope.to.is_none() && !scope.stays);
-        let Some(scope) = stuck else { return Ok(()) };
-        let why = format!("{} has nowhere to go: {}", scope.scope, scope.why.unwrap_or_default());
-        Err(invalid(format!("draining {region}"), why))
+        let stuck = drain_plan::plan_moves(self, region, by).into_iter().find_map(|it| {
+            Some(Problem::NoTarget {
+                scope: it.scope,
+                why: Box::new(it.why.filter(|_| !it.stays)?),
+            })
+        });
+        stuck.map_or(Ok(()), |why| Err(Operation::Drain { region: region.clone() }.refuse(why)))
     }
 
     /// Starts an approved drain.
@@ -121,8 +120,7 @@ impl Machine {
         self.require_global_role(&who, Role::Operator)?;
         let region = &restore.region;
         let Some(drain) = self.drains.get_mut(region) else {
-            let what = format!("restoring {region}");
-            return Err(invalid(what, "it is not drained"));
+            return Err(Operation::EndDrain { region: region.clone() }.refuse(Problem::NotDrained));
         };
         drain.stage = Stage::Back;
         let back = if drain.left.is_empty() {

@@ -3,13 +3,16 @@
 
 use super::{ApplyContext, Machine};
 use crate::model::command::{CommandResult, Outcome, RequestPromotion};
+use crate::model::drill::DrillFault;
 use crate::model::drill::{
     Drill, DrillEvent, DrillMove, DrillPlan, DrillReport, DrillResult, INTERVAL_MAX, RecordDrill,
     WINDOW_MIN,
 };
 use crate::model::promotion::{Kind, PromotionId, PromotionOutcome, State, StepState};
 use crate::model::record::RecordKey;
-use crate::model::refusal::{Refusal, invalid};
+use crate::model::refusal::Operation;
+use crate::model::refusal::Problem;
+use crate::model::refusal::Refusal;
 use crate::model::rules::{RuleChange, RuleId, RuleOutcome};
 use crate::model::scope::{ScopeId, Tier};
 use crate::model::users::{Actor, OperatorId, Role};
@@ -24,23 +27,18 @@ impl Machine {
 
     pub(super) fn may_add_drill(&self, plan: &DrillPlan) -> Result<(), Refusal> {
         let DrillPlan { scope: id, home, to, at, every, window } = plan;
-        let refuse = |why: String| Err(invalid(format!("drill of {id}"), why));
-        let duration = |span| self.format_duration(span);
+        let refuse = |why| Err(Operation::Drill { scope: id.clone() }.refuse(why));
         match self.drills.get(id) {
-            Some(other) => refuse(format!(
-                "it already has one; to end it: cryptorun replication cancel {}",
-                other.rule
-            )),
-            _ if id.tier == Tier::Hot => refuse("every region writes its own hot tier".to_owned()),
-            _ if self.scope(id)?.assigned != *home => refuse(format!("it is not in {home}")),
-            _ if home == to => refuse(format!("it is already in {to}")),
-            _ if *every > INTERVAL_MAX => {
-                refuse(format!("the interval is longer than {}", duration(INTERVAL_MAX)))
+            Some(other) => refuse(Problem::HasDrill { rule: other.rule }),
+            _ if id.tier == Tier::Hot => refuse(Problem::HotDrill),
+            _ if self.scope(id)?.assigned != *home => {
+                refuse(Problem::NotAtHome { home: home.clone() })
             }
-            _ if window > every || *window < WINDOW_MIN => refuse(format!(
-                "the window must be at least {} and at most the interval",
-                duration(WINDOW_MIN)
-            )),
+            _ if home == to => refuse(Problem::AlreadyIn { to: to.clone() }),
+            _ if *every > INTERVAL_MAX => refuse(Problem::IntervalTooLong { max: INTERVAL_MAX }),
+            _ if window > every || *window < WINDOW_MIN => {
+                refuse(Problem::Window { min: WINDOW_MIN })
+            }
             _ => self.may_schedule(id, to, *at),
         }
     }
@@ -68,8 +66,8 @@ impl Machine {
 
     /// Returns the drill whose approvals cover a request of the controller.
     pub(super) fn covering_drill(&self, request: &RequestPromotion) -> Result<&Drill, Refusal> {
-        let refuse = |why: &str| invalid(format!("drill of {}", request.scope), why.to_owned());
-        let drill = self.drills.get(&request.scope).ok_or_else(|| refuse("there is none"))?;
+        let refuse = |why| Operation::Drill { scope: request.scope.clone() }.refuse(why);
+        let drill = self.drills.get(&request.scope).ok_or_else(|| refuse(Problem::NoDrill))?;
         let (plan, scope, now) = (&drill.plan, self.scope(&request.scope)?, self.clock.now.wall);
         let is_covered = match drill.moves.last() {
             None => {
@@ -84,10 +82,10 @@ impl Machine {
             }
         };
         if !is_covered {
-            return Err(refuse("it does not cover this move now"));
+            return Err(refuse(Problem::NotCovered));
         }
         if drill.people.len() < scope.policy.people as usize {
-            return Err(refuse("it has fewer approvals than the scope now needs"));
+            return Err(refuse(Problem::TooFewApprovals));
         }
         for who in drill.people.keys() {
             self.require_role(who, Role::Operator, &request.scope, Some(&request.to))?;
@@ -109,7 +107,7 @@ impl Machine {
                 && (request.kind == Kind::Failover || holds_by != Some(out.promotion))
             {
                 out.failure
-                    .get_or_insert_with(|| format!("{} failed while it held the scope", out.to));
+                    .get_or_insert_with(|| DrillFault::TargetFailed { region: out.to.clone() });
             }
             drill.moves.push(DrillMove {
                 promotion: id,
@@ -129,12 +127,16 @@ impl Machine {
             return;
         };
         let failed_step = promotion.steps.iter().find_map(|it| match &it.state {
-            StepState::Failed { why } => Some(format!("step {} of {id} failed: {why}", it.step)),
+            StepState::Failed { why } => {
+                Some(DrillFault::StepFailed { promotion: id, step: it.step, why: why.clone() })
+            }
             _ => None,
         });
         let failure = failed_step.or(match &promotion.state {
             State::Ended(PromotionOutcome::Done) | State::Waiting | State::Running => None,
-            State::Ended(outcome) => Some(format!("{id} ended as {}", outcome.as_str())),
+            State::Ended(outcome) => {
+                Some(DrillFault::Ended { promotion: id, outcome: outcome.clone() })
+            }
         });
         let (scope, pause, at) =
             (promotion.scope.clone(), promotion.measured.write_pause_ms, context.at.wall);
@@ -152,7 +154,7 @@ impl Machine {
     ) -> CommandResult {
         context.require_controller()?;
         let (scope, now) = (&record.scope, context.at);
-        let outdated = || invalid(format!("drill of {scope}"), "this step is over");
+        let outdated = || Operation::Drill { scope: scope.clone() }.refuse(Problem::StepOver);
         let mut drill =
             self.drills.get(scope).filter(|it| it.due == record.due).ok_or_else(outdated)?.clone();
         match &record.event {

@@ -9,7 +9,6 @@ use crate::model::command::OpenSession;
 use crate::model::record::RecordKey;
 use crate::model::refusal::Refusal;
 use crate::model::session::{Session, SessionKey};
-use crate::types::feature::DUPLICATE_WORKERS_SINCE;
 use crate::types::time::Millis;
 
 /// How long a refused process is remembered after its last attempt.
@@ -22,16 +21,12 @@ impl Machine {
         context: &mut ApplyContext,
         open: &OpenSession,
     ) -> Result<(), Refusal> {
-        if !self.has_cluster_version(DUPLICATE_WORKERS_SINCE) {
-            return Ok(());
-        }
         let is_own = |session: &&Session| session.key.instance() == open.session.instance();
         let siblings = || self.sessions_of(&open.session).filter(|it| it.region == open.region);
         let is_live = |session: &&Session| self.live_session(&session.key).is_some();
         let Some(holder) = siblings().filter(|it| !is_own(it)).find(is_live) else { return Ok(()) };
         let (worker, address) = (holder.key.worker.to_string(), holder.addresses.api.clone());
-        // Find earlier attempts by their address. A worker of an older release has no stable instance id, so each of
-        // its attempts would otherwise get its own record.
+        // The attempts of a process that keeps losing its data folder have different instance ids, but one address.
         let earlier = siblings()
             .find(|it| it.addresses == open.addresses && self.session_blocking(it).is_some());
         let (mut attempts, now) = (earlier.cloned(), context.now());
@@ -55,11 +50,7 @@ impl Machine {
     /// If `refused` records the recent attempts of a duplicate process, returns the live session that blocked them.
     pub fn session_blocking(&self, refused: &Session) -> Option<&Session> {
         let is_recent = self.clock.now.log.since(refused.renewed_at) < DUPLICATE_RETENTION;
-        if !self.has_cluster_version(DUPLICATE_WORKERS_SINCE)
-            || !refused.barred
-            || refused.renew_seq > 0
-            || !is_recent
-        {
+        if !refused.barred || refused.renew_seq > 0 || !is_recent {
             return None;
         }
         self.sessions_of(&refused.key).find(|other| {
@@ -77,7 +68,7 @@ impl Machine {
     }
 
     /// Returns the sessions of all workers with the same id, in any region.
-    pub(super) fn sessions_of(&self, key: &SessionKey) -> impl Iterator<Item = &Session> {
+    pub(crate) fn sessions_of(&self, key: &SessionKey) -> impl Iterator<Item = &Session> {
         let of = |boot| SessionKey { worker: key.worker.clone(), boot };
         self.sessions.range(of(0)..=of(u64::MAX)).map(|(_, session)| session)
     }

@@ -8,7 +8,9 @@ use crate::model::enrollment::{
     PEM_BYTES_MAX,
 };
 use crate::model::record::RecordKey;
-use crate::model::refusal::{Refusal, invalid};
+use crate::model::refusal::Operation;
+use crate::model::refusal::Problem;
+use crate::model::refusal::Refusal;
 use crate::model::roster::change::{self, RosterChange};
 use crate::model::rules::RuleDiff;
 use crate::model::users::{Actor, OperatorId, Role};
@@ -33,7 +35,7 @@ impl Machine {
             .invitations
             .get(guest)
             .filter(|it| !it.has_expired(self.clock.now));
-        found.ok_or_else(|| refusal("it has expired or was replaced; ask for a new one"))
+        found.ok_or_else(|| refusal(Problem::InvitationExpired))
     }
 
     pub(super) fn offer_key(
@@ -45,8 +47,8 @@ impl Machine {
         if !self.is_approver_anywhere(&user) {
             return Err(context.not_allowed(Role::Approver));
         }
-        change::require(self.roster().is_none(), || "signed approvals are already on".to_owned())?;
-        offer.key.validate().map_err(|error| change::refusal(error.to_string()))?;
+        change::require(self.roster().is_none(), Problem::SigningOn)?;
+        change::validate_key(&offer.key)?;
         self.store_offered_key(context, &user, &offer.key);
         Ok(Outcome::Done)
     }
@@ -77,20 +79,14 @@ impl Machine {
             _ if !guest.starts_with(GUEST_PREFIX)
                 || guest.len().max(user.0.len()) > NAME_BYTES_MAX =>
             {
-                Some(format!(
-                    "names have at most {NAME_BYTES_MAX} bytes, and a guest's begins with {GUEST_PREFIX}"
-                ))
+                Some(Problem::InvitationNames { max_bytes: NAME_BYTES_MAX })
             }
-            _ if user.is_service() => Some(format!("{user} is a service")),
-            _ if others.count() >= INVITATIONS_MAX => {
-                Some(format!("{INVITATIONS_MAX} are already open"))
-            }
-            Some(lost) if !is_enrolled(lost) => Some(format!("{lost} is not in the roster")),
-            None if *unsigned => Some("only a recovery can do without signatures".to_owned()),
+            _ if user.is_service() => Some(Problem::InvitedService { user: user.clone() }),
+            _ if others.count() >= INVITATIONS_MAX => Some(Problem::TooManyInvitations),
+            Some(lost) if !is_enrolled(lost) => Some(Problem::NotEnrolled { user: lost.clone() }),
+            None if *unsigned => Some(Problem::UnsignedInvitation),
             None if self.cluster.as_ref().is_none_or(|it| !it.config.people.contains_key(user)) => {
-                Some(format!(
-                    "{user} is not in the configuration; add the user and run: cryptorun config apply"
-                ))
+                Some(Problem::InvitedUnknown { user: user.clone() })
             }
             _ => None,
         };
@@ -125,11 +121,9 @@ impl Machine {
         };
         let Invitation { invite, by, joined, rule, .. } = self.invitation(guest)?.clone();
         if joined.as_ref().is_some_and(|earlier| earlier != join) {
-            return Err(refusal(
-                "it has been used with another key; if that was not you, tell all approvers",
-            ));
+            return Err(refusal(Problem::InvitationUsed));
         }
-        join.key.validate().map_err(|error| refusal(error.to_string()))?;
+        join.key.validate().map_err(|error| refusal(Problem::Key { error }))?;
         check_pem_length(&join.certificate_request)?;
         let is_waiting = rule.and_then(|id| self.rules.get(&id)).is_some_and(|rule| rule.is_open());
         let change = self.enrollment_change(&invite, &join.key).filter(|_| !is_waiting);
@@ -151,7 +145,7 @@ impl Machine {
         let reason = Some(format!("{user} accepted an invitation"));
         let opened = change.map(|change| {
             self.act_as(context, by.clone(), |machine, context| {
-                machine.open_rule(context, &by, change, reason)
+                machine.open_rule(context, Actor::Person(by.clone()), change, reason)
             })
         });
         self.change_invitation(context, guest, |it| {
@@ -184,7 +178,7 @@ impl Machine {
         let who = context.require_user(Role::Admin)?;
         let Invitation { invite, by, joined, .. } = self.invitation(&delivery.guest)?.clone();
         self.require_global_role(&who, if who == by { Role::Approver } else { Role::Admin })?;
-        joined.ok_or_else(|| refusal(format!("{} has not used it yet", invite.user)))?;
+        joined.ok_or_else(|| refusal(Problem::InvitationUnused { user: invite.user.clone() }))?;
         check_pem_length(&delivery.certificate)?;
         self.change_invitation(context, &delivery.guest, |it| {
             it.certificate = Some(delivery.certificate.clone())
@@ -231,14 +225,9 @@ impl Machine {
 }
 
 fn check_pem_length(text: &str) -> Result<(), Refusal> {
-    match text.len() <= PEM_BYTES_MAX {
-        true => Ok(()),
-        false => {
-            Err(refusal(format!("a certificate or its request has at most {PEM_BYTES_MAX} bytes")))
-        }
-    }
+    Operation::Invitation.require(text.len() <= PEM_BYTES_MAX, Problem::PemTooLong)
 }
 
-fn refusal(why: impl Into<String>) -> Refusal {
-    invalid("invitation", why)
+fn refusal(why: Problem) -> Refusal {
+    Operation::Invitation.refuse(why)
 }

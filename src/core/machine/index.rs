@@ -15,7 +15,6 @@ use crate::model::record::{RecordKey, Request, RequestKey, Review};
 use crate::model::scope::{Scope, ScopeId};
 use crate::model::session::{Session, SessionKey};
 use crate::model::users::Actor;
-use crate::types::feature::SEVERAL_WORKERS_SINCE;
 use crate::types::region::RegionName;
 use crate::types::time::{LogTime, Millis};
 use std::collections::{BTreeMap, BTreeSet};
@@ -248,11 +247,7 @@ impl Machine {
             true => {
                 (self.index.application_sessions.get(&scope.id).and_then(|it| it.get(region)), true)
             }
-            // Before cluster version 3, the newest session keeps all scopes of its region.
-            false => (
-                self.index.sink_sessions.get(region),
-                self.has_cluster_version(SEVERAL_WORKERS_SINCE) && self.has_several_workers(region),
-            ),
+            false => (self.index.sink_sessions.get(region), self.has_several_workers(region)),
         };
         let live_in_region =
             |key| self.live_session(key).filter(|session| session.region == *region);
@@ -483,13 +478,9 @@ mod tests {
         apply(&mut world, Actor::Controller, Command::OpenReview(first));
         add_decided_reviews(&mut world, MAX_REVIEWS_KEPT + 10);
         assert_eq!(world.machine.reviews().len(), MAX_REVIEWS_KEPT);
-        let open: Vec<&str> = world.machine.open_reviews().map(|review| &*review.what).collect();
+        let open: Vec<String> =
+            world.machine.open_reviews().map(|review| review.what.raw()).collect();
         assert_eq!(open, ["the first", "the last"]);
-
-        let mut older = World::running_at_version(1, Mode::Approve);
-        add_decided_reviews(&mut older, MAX_REVIEWS_KEPT + 10);
-        let kept = older.machine.reviews().len();
-        assert_eq!(kept, MAX_REVIEWS_KEPT + 11, "older cluster versions do not prune reviews");
     }
 
     #[test]
@@ -497,6 +488,7 @@ mod tests {
         let mut world = World::running(Mode::Approve);
         let actor = Actor::Controller;
         let mut context = ApplyContext {
+            wording: crate::model::audit::sentence::describe,
             signature: None,
             index: 99,
             at: world.machine.now(),
@@ -505,7 +497,7 @@ mod tests {
             directives_changed: false,
             changed_records: BTreeSet::new(),
         };
-        let id = world.machine.create_review(&mut context, &warm(), "two rows".to_owned());
+        let id = world.machine.create_review(&mut context, &warm(), "two rows".into());
         assert!(world.machine.open_reviews().any(|review| review.id == id));
     }
 

@@ -5,7 +5,6 @@ use crate::model::job::{JobResult, JobRun};
 use crate::model::record::RecordKey;
 use crate::model::report::ScopeReport;
 use crate::model::scope::{Scope, ScopeId};
-use crate::types::feature::JOB_RESULTS_SINCE;
 use crate::types::region::RegionName;
 
 impl Machine {
@@ -22,11 +21,11 @@ impl Machine {
         before: Option<&ScopeReport>,
         after: &ScopeReport,
     ) {
-        if !id.is_application() || !self.has_cluster_version(JOB_RESULTS_SINCE) {
+        if !id.is_application() {
             return;
         }
-        let is_new = before.and_then(ScopeReport::job_result).is_none();
-        let Some((result, scope)) = after.job_result().filter(|_| is_new).zip(self.scopes.get(id))
+        let is_new = before.and_then(|it| it.job_result).is_none();
+        let Some((result, scope)) = after.job_result.filter(|_| is_new).zip(self.scopes.get(id))
         else {
             return;
         };

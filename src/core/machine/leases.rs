@@ -9,16 +9,16 @@ use super::{ApplyContext, Machine};
 use crate::machine::diagnose;
 use crate::model::command::{CommandResult, Grant, Handover, Outcome, Release, Reserve, Rollback};
 use crate::model::plan::Step;
+use crate::model::promotion::StepFailure;
+use crate::model::promotion::StepNote;
 use crate::model::promotion::{self, Kind, Promotion, PromotionId, State, StepState};
+use crate::model::refusal::Needs;
 use crate::model::refusal::Refusal;
 use crate::model::report::ScopeReport;
+use crate::model::scope::KeptUntil;
 use crate::model::scope::{Epoch, HISTORY_MAX, Lease, Phase, Reservation, Scope, ScopeId};
 use crate::model::session::{Session, SessionKey};
 use crate::model::statement::ProposalId;
-use crate::types::feature::{
-    EXCLUDED_COPIES_SINCE, LIVENESS_SINCE, PROMOTION_IN_PLACE_SINCE, RELEASE_POSITION_SINCE,
-    RELEASE_TIME_SINCE, SUPERSEDING_SINCE,
-};
 use crate::types::position::Position;
 use crate::types::region::RegionName;
 use crate::types::text::comma_list;
@@ -40,10 +40,10 @@ impl Machine {
         context.require_controller()?;
         let scope = self.scope(&reserve.scope)?;
         if scope.reservation.is_some() {
-            return Err(wrong_phase(scope, "no token reserved"));
+            return Err(wrong_phase(scope, Needs::NoReservation));
         }
         let Some(session) = self.live_session(&reserve.candidate) else {
-            return Err(Refusal::NoSession { session: reserve.candidate.to_string() });
+            return Err(Refusal::NoSession { session: reserve.candidate.clone() });
         };
         let region = session.region.clone();
         self.may_grant()?;
@@ -79,7 +79,12 @@ impl Machine {
                 promotion.token = Some(token);
                 promotion.candidate = Some(candidate);
                 promotion.unsealed = unsealed;
-                finish_step(promotion, Step::Reserve, at, format!("epoch {}", token.epoch));
+                finish_step(
+                    promotion,
+                    Step::Reserve,
+                    at,
+                    StepNote::Reserved { epoch: token.epoch },
+                );
             });
         }
         let detail = format!("token={token} for {region}");
@@ -133,13 +138,13 @@ impl Machine {
             return Err(Refusal::Moving { scope: scope.id.clone(), promotion });
         }
         if scope.lease.is_some() || scope.phase != Phase::Vacant {
-            return Err(wrong_phase(scope, "vacant"));
+            return Err(wrong_phase(scope, Needs::Vacant));
         }
         if session.region != scope.assigned {
             return Err(Refusal::NotAMember {
                 region: session.region.clone(),
                 scope: scope.id.clone(),
-                members: format!("{} (assigned)", scope.assigned),
+                members: vec![scope.assigned.clone()],
             });
         }
         self.require_longest_copy_after_restore(scope, session)?;
@@ -154,7 +159,7 @@ impl Machine {
     /// Returns how many recent grants inside the scope's own region count against the limit `regrant_max`. The count is
     /// zero after a clean release, because the limit only exists to stop a holder that keeps failing.
     pub fn recent_regrants(&self, scope: &Scope) -> usize {
-        if self.was_released(scope) {
+        if scope.kept_until.is_some() {
             return 0;
         }
         let (now, window) = (self.clock.now.log, self.limits().regrant_window);
@@ -171,8 +176,7 @@ impl Machine {
     /// which is never restarted.
     fn has_not_crashed(&self, session: &Session, id: &ScopeId) -> bool {
         let report = session.report.scopes.get(id);
-        self.has_cluster_version(LIVENESS_SINCE)
-            && report.is_some_and(|report| report.has_resumed() || report.job().is_some())
+        report.is_some_and(|report| report.has_resumed || report.job.is_some())
     }
 
     /// Returns how long a scope's region or holder must be gone before it counts as lost.
@@ -181,17 +185,13 @@ impl Machine {
         own.copied().unwrap_or_else(|| self.limits().detection)
     }
 
-    fn was_released(&self, scope: &Scope) -> bool {
-        self.has_cluster_version(RELEASE_TIME_SINCE) && scope.kept_until.is_some()
-    }
-
     /// Returns whether a session of the assigned region may be granted a scope without approval: its sink is intact, it
     /// has every record that the last holder is known to have written, and the regrant limit is not reached.
     pub fn is_eligible_for_regrant(&self, scope: &Scope, session: &Session) -> bool {
         let known = scope.last_known.as_ref().filter(|known| known.region == scope.assigned);
         let is_intact = |report: &ScopeReport| {
             report.highest <= scope.highest
-                && !self.is_excluded(report)
+                && !report.is_excluded
                 && known.is_none_or(|known| report.end.seq >= known.end.seq)
         };
         session.report.scopes.get(&scope.id).is_some_and(is_intact)
@@ -221,7 +221,7 @@ impl Machine {
         let receiving_since =
             self.clock.now.wall.0.saturating_sub(open_for.0) + VENUE_CONNECT_ALLOWANCE.0;
         let has_full_feed =
-            report.watermark.0 >= receiving_since && report.uncovered_symbols().next().is_none();
+            report.watermark.0 >= receiving_since && report.uncovered_symbols.is_empty();
         (has_full_feed && self.is_eligible_for_regrant(scope, newer)).then_some(newer)
     }
 
@@ -229,7 +229,7 @@ impl Machine {
         context.require_controller()?;
         let scope = self.scope(&grant.scope)?;
         let Some(reservation) = scope.reservation.clone() else {
-            return Err(wrong_phase(scope, "a reserved token"));
+            return Err(wrong_phase(scope, Needs::Reservation));
         };
         if reservation.token != grant.token {
             return Err(wrong_token(scope, grant.token, reservation.token));
@@ -237,7 +237,7 @@ impl Machine {
         if let (Some(lease), Some(until)) =
             (scope.lease_blocking_grant(), self.lease_expires(scope))
         {
-            let holder = lease.holder.to_string();
+            let holder = lease.holder.clone();
             return Err(Refusal::LeaseHeld { scope: scope.id.clone(), holder, until });
         }
         if let Some(id) = reservation.promotion {
@@ -265,7 +265,7 @@ impl Machine {
         let scope = self.scope(&promotion.scope)?;
         let held = self.live_lease(&scope.id).filter(|lease| lease.holder == handover.session);
         let Some(lease) = held else {
-            return Err(wrong_phase(scope, "a live lease of the one who hands over"));
+            return Err(wrong_phase(scope, Needs::OwnLiveLease));
         };
         if lease.token != handover.token {
             return Err(wrong_token(scope, handover.token, lease.token));
@@ -280,10 +280,10 @@ impl Machine {
             let has = promotion.barrier.unwrap_or_default();
             return Err(Refusal::TailMissing { has: has.seq, needs: handover.end.seq });
         }
-        if self.has_cluster_version(RELEASE_TIME_SINCE) {
-            let now = context.now();
-            self.change_scope(context, &promotion.scope, |scope| scope.kept_until = Some(now));
-        }
+        let now = context.now();
+        self.change_scope(context, &promotion.scope, |scope| {
+            scope.kept_until = Some(KeptUntil::Time(now))
+        });
         let detail = format!("handed over: {}", self.release_lease(context, &promotion.scope));
         let subject = audit_subject(&promotion.scope, Some(promotion.id));
         self.append_audit(context, "vacant", &subject, &detail);
@@ -306,7 +306,7 @@ impl Machine {
         }
         let session = self
             .live_session(&reservation.candidate)
-            .ok_or_else(|| Refusal::NoSession { session: reservation.candidate.to_string() })?;
+            .ok_or_else(|| Refusal::NoSession { session: reservation.candidate.clone() })?;
         let report = session.report.scopes.get(&scope.id);
         let has = report.map(|report| report.end).unwrap_or_default();
         let needs = match reservation.promotion {
@@ -338,14 +338,12 @@ impl Machine {
         let (at, token) = (context.at, from.token);
         let Reservation { candidate, region, promotion, .. } = from;
         let before = self.scopes.get(id).map(|scope| scope.assigned.clone());
-        let follows_crash = self.scopes.get(id).is_some_and(|scope| !self.was_released(scope))
+        let follows_crash = self.scopes.get(id).is_some_and(|scope| scope.kept_until.is_none())
             && self.sessions.get(&candidate).is_none_or(|it| !self.has_not_crashed(it, id));
-        let resets_regrants =
-            promotion.is_some() && self.has_cluster_version(PROMOTION_IN_PLACE_SINCE);
         self.change_scope(context, id, |scope| {
-            if resets_regrants {
+            if promotion.is_some() {
                 scope.regrants.clear();
-            } else if promotion.is_none() && !scope.history.is_empty() && follows_crash {
+            } else if !scope.history.is_empty() && follows_crash {
                 scope.regrants.push(at.log);
                 let surplus = scope.regrants.len().saturating_sub(16);
                 scope.regrants.drain(..surplus);
@@ -372,7 +370,7 @@ impl Machine {
         if let Some(promotion) = promotion {
             self.change_promotion(context, promotion, |promotion| {
                 promotion.start = Some(start);
-                finish_step(promotion, Step::Grant, at, format!("starts after record {start}"));
+                finish_step(promotion, Step::Grant, at, StepNote::Granted { start });
             });
         }
         let before = before.filter(|before| *before != region);
@@ -387,9 +385,7 @@ impl Machine {
         self.append_audit(context, "grant", &audit_subject(id, promotion), &detail);
         if let Some((before, promotion)) = before.zip(promotion) {
             self.update_drains_after_move(context, id, &before, promotion);
-            if self.has_cluster_version(SUPERSEDING_SINCE) {
-                self.supersede_waiting_promotions(context, id, promotion);
-            }
+            self.supersede_waiting_promotions(context, id, promotion);
         }
     }
 
@@ -416,16 +412,16 @@ impl Machine {
         self.require_own_session(context, &release.session)?;
         let scope = self.scope(&release.scope)?;
         let Some(lease) = scope.lease.as_ref().filter(|l| l.holder == release.session) else {
-            return Err(wrong_phase(scope, "a lease of the one who releases"));
+            return Err(wrong_phase(scope, Needs::OwnLease));
         };
         if lease.token != release.token {
             return Err(wrong_token(scope, release.token, lease.token));
         }
         let kept = release.keep_for.map(|span| context.now() + span.min(MAX_KEEP_AFTER_RELEASE));
-        let records_end = self.has_cluster_version(RELEASE_POSITION_SINCE) && kept.is_none();
-        let kept = kept.or(self.has_cluster_version(RELEASE_TIME_SINCE).then(|| context.now()));
+        let records_end = kept.is_none();
+        let kept = kept.unwrap_or(context.now());
         self.change_scope(context, &release.scope, |scope| {
-            scope.kept_until = kept;
+            scope.kept_until = Some(KeptUntil::Time(kept));
             // Another worker of the region may take over, but only if it has every record that was written.
             if let Some(known) = scope.last_known.as_mut().filter(|_| records_end)
                 && known.end.seq < release.end.seq
@@ -448,24 +444,24 @@ impl Machine {
         match rollback.promotion {
             Some(id) => {
                 let promotion = self.promotion(id)?;
-                if promotion.scope != rollback.scope || !promotion.is_open() {
-                    let outcome = "nothing to undo".to_owned();
-                    return Err(Refusal::Ended { promotion: id, outcome });
+                if let State::Ended(outcome) = &promotion.state {
+                    return Err(Refusal::Ended { promotion: id, outcome: outcome.clone() });
+                }
+                if promotion.scope != rollback.scope {
+                    return Err(Refusal::NoPromotion { promotion: id });
                 }
                 if promotion.is_past_grant() {
-                    let step = Step::Grant.to_string();
-                    let hint = "ask for a promotion back".to_owned();
-                    return Err(Refusal::TooLate { promotion: id, step, hint });
+                    return Err(Refusal::TooLate { promotion: id, step: Some(Step::Grant) });
                 }
-                self.roll_back_promotion(context, id, &rollback.why);
+                self.roll_back_promotion(context, id, rollback.why.clone());
             }
             None => {
                 if scope.reservation.as_ref().is_none_or(|r| r.promotion.is_some()) {
-                    return Err(wrong_phase(scope, "a regrant under way"));
+                    return Err(wrong_phase(scope, Needs::Regrant));
                 }
                 self.unreserve(context, &rollback.scope);
                 let subject = rollback.scope.to_string();
-                self.append_audit(context, "regrant_undone", &subject, &rollback.why);
+                self.append_audit(context, "regrant_undone", &subject, &rollback.why.raw());
             }
         }
         Ok(Outcome::Done)
@@ -477,15 +473,11 @@ impl Machine {
         &mut self,
         context: &mut ApplyContext,
         id: PromotionId,
-        why: &str,
+        why: StepFailure,
     ) {
         let Some(scope) = self.promotions.get(&id).map(|p| p.scope.clone()) else { return };
         self.unreserve(context, &scope);
-        self.end_promotion(
-            context,
-            id,
-            promotion::PromotionOutcome::RolledBack { why: why.to_owned() },
-        );
+        self.end_promotion(context, id, promotion::PromotionOutcome::RolledBack { why });
     }
 
     fn unreserve(&mut self, context: &mut ApplyContext, id: &ScopeId) {
@@ -543,11 +535,7 @@ impl Machine {
         region: &RegionName,
         id: &ScopeId,
     ) -> Option<(&Session, &ScopeReport)> {
-        self.sink_of(region, id).filter(|(_, report)| !self.is_excluded(report))
-    }
-
-    fn is_excluded(&self, report: &ScopeReport) -> bool {
-        self.has_cluster_version(EXCLUDED_COPIES_SINCE) && report.is_excluded()
+        self.sink_of(region, id).filter(|(_, report)| !report.is_excluded)
     }
 
     /// Returns the live session with a fresh report that keeps a scope in a region, and its report on the scope.
@@ -566,7 +554,7 @@ impl Machine {
         Err(Refusal::NotAMember {
             region: region.clone(),
             scope: scope.id.clone(),
-            members: comma_list(&scope.policy.members),
+            members: scope.policy.members.clone(),
         })
     }
 
@@ -579,7 +567,7 @@ impl Machine {
         if self.sessions.contains_key(session) {
             return Ok(());
         }
-        Err(Refusal::NoSession { session: session.to_string() })
+        Err(Refusal::NoSession { session: session.clone() })
     }
 
     pub(super) fn incarnation(&self) -> u32 {
@@ -598,12 +586,12 @@ impl Machine {
         context: &mut ApplyContext,
         id: PromotionId,
         unsealed: &[RegionName],
-    ) -> Result<String, Refusal> {
+    ) -> Result<StepNote, Refusal> {
         let promotion = self.promotion(id)?;
         let scope = self.scope(&promotion.scope)?;
         let Some(reservation) = scope.reservation.as_ref().filter(|r| r.promotion == Some(id))
         else {
-            return Err(wrong_phase(scope, "a token reserved for it"));
+            return Err(wrong_phase(scope, Needs::Reservation));
         };
         let ends = self.sealed_end_positions(scope, reservation);
         // An unreachable holder may resume writing after its barrier until its lease ends. Only its own sealed sink
@@ -629,15 +617,8 @@ impl Machine {
         let sinks = scope.policy.members.iter().filter(|_| !scope.id.is_application());
         let all_unsealed: Vec<RegionName> =
             sinks.filter(|r| !ends.contains_key(*r)).cloned().collect();
-        let note = format!(
-            "{} sinks, highest end {}{}",
-            ends.len(),
-            ends.values().max().copied().unwrap_or_default(),
-            match all_unsealed.is_empty() {
-                true => String::new(),
-                false => format!(", not reached: {}", comma_list(&all_unsealed)),
-            }
-        );
+        let end = ends.values().max().copied().unwrap_or_default();
+        let note = StepNote::Sealed { sinks: ends.len(), end, unreached: all_unsealed.clone() };
         let scope = scope.id.clone();
         let unreached = all_unsealed.clone();
         self.change_scope(context, &scope, |scope| {
@@ -653,7 +634,7 @@ impl Machine {
 }
 
 /// Marks a step as done.
-pub(super) fn finish_step(promotion: &mut Promotion, step: Step, at: Stamp, note: String) {
+pub(super) fn finish_step(promotion: &mut Promotion, step: Step, at: Stamp, note: StepNote) {
     if let Some(record) = promotion.steps.iter_mut().find(|record| record.step == step) {
         record.state = StepState::Done { note };
         record.started.get_or_insert(at);
@@ -666,15 +647,11 @@ fn audit_subject(scope: &ScopeId, promotion: Option<PromotionId>) -> String {
 }
 
 pub(super) fn not_at_step(promotion: PromotionId, step: Step) -> Refusal {
-    Refusal::NotAtStep { promotion, step: step.to_string() }
+    Refusal::NotAtStep { promotion, step }
 }
 
-pub(super) fn wrong_phase(scope: &Scope, needs: &str) -> Refusal {
-    Refusal::WrongPhase {
-        scope: scope.id.clone(),
-        phase: scope.phase.to_string(),
-        needs: needs.to_owned(),
-    }
+pub(super) fn wrong_phase(scope: &Scope, needs: Needs) -> Refusal {
+    Refusal::WrongPhase { scope: scope.id.clone(), phase: scope.phase.clone(), needs }
 }
 
 pub(super) fn wrong_token(scope: &Scope, shown: Token, current: Token) -> Refusal {
@@ -682,5 +659,5 @@ pub(super) fn wrong_token(scope: &Scope, shown: Token, current: Token) -> Refusa
 }
 
 fn not_sealed(scope: &Scope, missing: &[RegionName]) -> Refusal {
-    Refusal::NotSealed { scope: scope.id.clone(), missing: comma_list(missing) }
+    Refusal::NotSealed { scope: scope.id.clone(), missing: missing.to_vec() }
 }

@@ -3,8 +3,8 @@
 use super::Machine;
 use super::decide::newest_data_age;
 use crate::model::report::ScopeReport;
+use crate::model::scope::KeptUntil;
 use crate::model::scope::{Phase, Scope, Tier};
-use crate::types::feature::PROOFS_SINCE;
 use crate::types::time::{Millis, WallTime};
 
 /// The longest time that a due job waits for its own region to start it. The limit is short because the job's processes
@@ -20,7 +20,7 @@ impl Machine {
         let (now, detection) = (self.now().log, self.detection_time(&scope.id));
         let (since, limit) = match scope.kept_until {
             _ if scope.is_idle() => (self.awaited_since(scope)?, detection.min(JOB_DETECTION_MAX)),
-            Some(until) if now < until => return None,
+            Some(KeptUntil::Time(until)) if now < until => return None,
             _ => (scope.phase_since, detection),
         };
         Some((now.since(since), limit))
@@ -30,9 +30,7 @@ impl Machine {
     /// cause.
     pub fn proven_age(&self, scope: &Scope, report: &ScopeReport, now: WallTime) -> Option<Millis> {
         let of_record = newest_data_age(self, scope, report, now)?;
-        let has_proofs = matches!(scope.id.tier, Tier::Warm | Tier::Cold)
-            && self.has_cluster_version(PROOFS_SINCE)
-            && report.watermark.0 > 0;
+        let has_proofs = matches!(scope.id.tier, Tier::Warm | Tier::Cold) && report.watermark.0 > 0;
         if has_proofs { report.watermark.age_at(now) } else { Some(of_record) }
     }
 }

@@ -4,7 +4,10 @@ use super::{ApplyContext, Machine};
 use crate::model::command::{CommandResult, Outcome, PreferLeader, RemoveNode};
 use crate::model::membership::MemberChange;
 use crate::model::record::RecordKey;
-use crate::model::refusal::{Refusal, invalid};
+use crate::model::refusal::Operation;
+use crate::model::refusal::Problem;
+use crate::model::refusal::Refusal;
+use crate::model::refusal::unknown_region;
 use crate::model::restore::NodeAddress;
 use crate::model::rules::{RuleDiff, RuleOutcome, RuleState};
 use crate::model::users::{OperatorId, Role};
@@ -35,12 +38,7 @@ impl Machine {
 
     /// Checks a change of the voters for which a user requests approval.
     pub(super) fn validate_member_change(&self, change: &MemberChange) -> Result<(), Refusal> {
-        if self.roster().is_none() {
-            return Err(invalid(
-                "members",
-                "without signed approvals, an admin changes them directly",
-            ));
-        }
+        Operation::ChangeMembers.require(self.roster().is_some(), Problem::NoRequestNeeded)?;
         match change {
             MemberChange::Set(address) => self.validate_node_address(address),
             MemberChange::Remove { .. } => Ok(()),
@@ -73,10 +71,11 @@ impl Machine {
         let Some(cluster) = &self.cluster else { return Err(Refusal::NotFounded) };
         match cluster.config.region_of(address.node) {
             Some(other) if *other != address.region => {
-                Err(invalid(format!("node {}", address.node), format!("is {other}'s")))
+                Err(Operation::UseNode { node: address.node }
+                    .refuse(Problem::NodeTaken { region: other.clone() }))
             }
             _ if !cluster.config.regions.contains_key(&address.region) => {
-                Err(invalid(format!("region {}", address.region), "is not configured"))
+                Err(unknown_region(&address.region))
             }
             _ => Ok(()),
         }
@@ -133,10 +132,10 @@ impl Machine {
         let distinct: BTreeSet<&RegionName> = prefer.regions.iter().collect();
         let unknown = prefer.regions.iter().find(|region| !self.regions.contains_key(*region));
         if let Some(region) = unknown {
-            return Err(invalid(format!("region {region}"), "is not configured"));
+            return Err(unknown_region(region));
         }
         if distinct.len() != prefer.regions.len() {
-            return Err(invalid("regions", "one is named twice"));
+            return Err(Operation::PreferLeader.refuse(Problem::RegionTwice));
         }
         self.preferred_leader_regions.clone_from(&prefer.regions);
         context.mark_record_changed(RecordKey::Preference);

@@ -8,10 +8,10 @@ use crate::model::command::{CommandResult, NotificationResult, Outcome};
 use crate::model::notify::{CallKey, NoticeEvent, RECEIPT_RETENTION, Receipt};
 use crate::model::promotion::{Promotion, PromotionId, State};
 use crate::model::record::RecordKey;
-use crate::model::refusal::invalid;
+use crate::model::refusal::Operation;
+use crate::model::refusal::Problem;
 use crate::model::scope::{Mode, Scope};
 use crate::model::users::{Actor, OperatorId, Role};
-use crate::types::feature::{OWN_NOTICE_SINCE, SHARED_PAGE_SINCE};
 use crate::types::region::Link;
 use crate::types::text::comma_list;
 use crate::types::time::Millis;
@@ -32,13 +32,11 @@ impl Machine {
             _ => return Err(context.not_allowed(Role::Operator)),
         }
         let Some(way) = self.driver(&call.driver).map(|driver| driver.way.as_str()) else {
-            let what = format!("driver {}", call.driver);
-            return Err(invalid(what, "is not configured"));
+            return Err(Operation::Record
+                .refuse(Problem::UnknownDriver { driver: call.driver.to_string() }));
         };
-        if result.failed.as_ref().is_some_and(|why| why.len() > Receipt::WHY_MAX) {
-            let why = format!("is longer than {} bytes", Receipt::WHY_MAX);
-            return Err(invalid("reason", why));
-        }
+        let is_short = result.failed.as_ref().is_none_or(|why| why.len() <= Receipt::WHY_MAX);
+        Operation::Record.require(is_short, Problem::TooLong { max_bytes: Receipt::WHY_MAX })?;
         let earlier = self.receipts.get(call);
         if earlier.is_some_and(Receipt::is_final) {
             return Ok(Outcome::Done); // Already delivered or refused.
@@ -115,8 +113,7 @@ impl Machine {
             .open_promotions()
             .filter_map(|p| Some((p, Silence::of(self, p)?)))
             .filter(|(p, silence)| {
-                let people = u32::try_from(p.approvals.len()).unwrap_or(u32::MAX);
-                silence.is_in_effect(now) && people >= silence.people
+                silence.is_in_effect(now) && p.approvals.count() >= silence.people
             })
             .map(|(p, silence)| (p.id, silence))
             .collect();
@@ -173,8 +170,7 @@ pub fn needs_own_page(machine: &Machine, promotion: &Promotion) -> bool {
     let incident = machine.open_incident(promotion.from.as_str());
     let is_late =
         incident.is_some_and(|it| promotion.opened.log.since(it.opened.log) >= SHARED_PAGE_WITHIN);
-    machine.has_cluster_version(OWN_NOTICE_SINCE)
-        && (is_late || Silence::of(machine, promotion).is_some())
+    is_late || Silence::of(machine, promotion).is_some()
 }
 
 /// Returns whether the urgent notification about a lost region also asks for this promotion's approval.
@@ -188,8 +184,7 @@ pub fn shares_lost_region_page(machine: &Machine, promotion: &Promotion) -> bool
         // The controller marks the region as isolated right after it has opened the requests.
         _ => region_lost(machine, region).is_some_and(|found| found.confirmed),
     };
-    machine.has_cluster_version(SHARED_PAGE_SINCE)
-        && promotion.state == State::Waiting
+    promotion.state == State::Waiting
         && promotion.requester == Actor::Controller
         && machine.silencing_drain(region).is_none()
         && machine.scopes().values().filter(needs_approval).count() > 1

@@ -3,22 +3,26 @@
 use super::leases::{finish_step, not_at_step, wrong_phase};
 use super::{ApplyContext, Machine};
 use crate::machine::decide::{self, MoveRequest, Requester};
+use crate::model::approvals::Approvals;
 use crate::model::audit::sentence;
+use crate::model::audit::sentence::AuditFact;
 use crate::model::checks;
 use crate::model::command::{
     Cancel, CommandResult, Deny, Done, Outcome, RequestPromotion, StepDone, StepFailed, StepStarted,
 };
 use crate::model::decision::Decision;
-use crate::model::drill::is_drill_request;
 use crate::model::plan::Step;
+use crate::model::promotion::Reason;
+use crate::model::promotion::StepFailure;
+use crate::model::promotion::StepNote;
 use crate::model::promotion::{self, Kind, Promotion, PromotionId, State, StepRecord, StepState};
 use crate::model::record::RecordKey;
-use crate::model::refusal::{Refusal, describe_differences};
-use crate::model::rules::inherited_approvals;
+use crate::model::refusal::Needs;
+use crate::model::refusal::Operation;
+use crate::model::refusal::Refusal;
 use crate::model::scope::{Mode, Phase, Scope};
 use crate::model::statement::{ProposalId, SignedStatement};
 use crate::model::users::{Actor, OperatorId, Role};
-use crate::types::feature::{CHECKS_SINCE, LIVENESS_SINCE};
 use crate::types::position::{Hash, Position};
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
@@ -32,20 +36,19 @@ impl Machine {
     ) -> CommandResult {
         let scope = self.scope(&request.scope)?;
         let mut signed_in_advance = None;
-        let is_of_drill = is_drill_request(context.actor, request.reason.as_deref());
+        let is_of_drill = *context.actor == Actor::Controller
+            && matches!(request.reason, Some(Reason::Drill { .. }));
         let (by, people) = match context.actor {
             Actor::Person(id) => {
                 self.require_role(id, Role::Operator, &request.scope, Some(&request.to))?;
-                let (at, reason) = (context.at, request.reason.clone().map(Into::into));
-                let approval = promotion::Approval { at, reason, certificate: None };
-                // With signed approvals only a signature counts, and the statement follows from the request.
-                let own = self.roster().is_none().then(|| (id.clone(), approval));
-                (Requester::Person(id.clone()), own.into_iter().collect())
+                let reason = request.reason.as_ref().map(|it| it.raw().into());
+                let own = Approvals::of_requester(id, reason, context.at, self.roster().is_some());
+                (Requester::Person(id.clone()), own)
             }
             Actor::Controller if is_of_drill => {
                 let drill = self.covering_drill(request)?;
                 signed_in_advance = self.advance_approval(drill.rule, scope, &request.to)?;
-                let people = inherited_approvals(&drill.people, drill.rule, context.at);
+                let people = drill.people.inherited(drill.rule, context.at);
                 (Requester::PreApproved(drill.by.clone()), people)
             }
             Actor::Controller => {
@@ -54,13 +57,14 @@ impl Machine {
                         signed_in_advance = self.advance_approval(rule, scope, &request.to)?;
                         (Requester::PreApproved(by), names)
                     }
-                    _ => (Requester::Controller, BTreeMap::new()),
+                    _ => (Requester::Controller, Approvals::default()),
                 }
             }
             _ => return Err(context.not_allowed(Role::Operator)),
         };
-        if by.person().is_some() && request.kind == Kind::Emergency && is_blank(&request.reason) {
-            return Err(Refusal::ReasonMissing { what: "an emergency".to_owned() });
+        if by.person().is_some() && request.kind == Kind::Emergency {
+            Operation::Emergency
+                .require_reason(&request.reason.as_ref().map(Reason::raw).unwrap_or_default())?;
         }
         self.require_named_holder(scope, request.from.as_ref())?;
         self.require_no_conflicting_promotion(request)?;
@@ -76,7 +80,7 @@ impl Machine {
         }
         let plan = decision.plan.hash();
         if let Some(named) = request.plan.filter(|named| *named != plan) {
-            return Err(Refusal::PlanChanged { named: named.short(), current: plan.short() });
+            return Err(Refusal::PlanChanged { named: named.short(), current: plan });
         }
         if is_of_drill {
             self.begin_drill_move(context, request, PromotionId(self.clock.next_promotion));
@@ -94,7 +98,7 @@ impl Machine {
         context: &mut ApplyContext,
         request: &RequestPromotion,
         decision: Decision,
-        approvals: BTreeMap<OperatorId, promotion::Approval>,
+        approvals: Approvals,
         signed_in_advance: Option<SignedStatement>,
     ) -> PromotionId {
         let id = PromotionId(self.clock.next_promotion);
@@ -104,7 +108,7 @@ impl Machine {
         let is_automatic = *context.actor == Actor::Controller
             && mode == Some(Mode::Auto)
             && (request.kind == Kind::Switchover || decision.people.0 == 0);
-        let evidence = sentence::evidence(&decision);
+        let evidence = sentence::evidence(&decision, context.wording);
         let pending = |&step: &Step| StepRecord {
             step,
             attempt: 1,
@@ -119,11 +123,11 @@ impl Machine {
             from: decision.from.clone(),
             to: request.to.clone(),
             requester: context.actor.clone(),
-            reason: request
-                .reason
-                .clone()
-                .filter(|reason| !reason.trim().is_empty())
-                .map(Into::into),
+            reason: request.reason.clone().filter(|reason| !reason.raw().trim().is_empty()),
+            drill: match (context.actor, &request.reason) {
+                (Actor::Controller, Some(Reason::Drill { rule, .. })) => Some(*rule),
+                _ => None,
+            },
             opened: context.at,
             expires_log: context.now() + limits.approval,
             expires_wall: context.at.wall + limits.approval,
@@ -183,9 +187,8 @@ impl Machine {
         let by = context.require_user(Role::Approver)?;
         let promotion = self.promotion(deny.promotion)?.clone();
         self.require_role(&by, Role::Approver, &promotion.scope, Some(&promotion.to))?;
-        if deny.reason.trim().is_empty() {
-            return Err(Refusal::ReasonMissing { what: format!("denying {}", promotion.id) });
-        }
+        Operation::Deny { request: ProposalId::Promotion(promotion.id) }
+            .require_reason(&deny.reason)?;
         self.require_before_reserve(&promotion)?;
         let why = deny.reason.clone();
         self.stop_early(context, &promotion, promotion::PromotionOutcome::Denied { by, why });
@@ -229,7 +232,8 @@ impl Machine {
         outcome: promotion::PromotionOutcome,
     ) {
         let at = context.at;
-        let (action, detail) = (outcome.as_str(), describe(&outcome));
+        let (action, detail) =
+            (outcome.as_str(), (context.wording)(AuditFact::PromotionEnd(&outcome)));
         self.change_promotion(context, id, |promotion| {
             promotion.state = State::Ended(outcome);
             promotion.ended = Some(at);
@@ -249,7 +253,7 @@ impl Machine {
         let scope = promotion.scope.clone();
         if step.step == Step::Drain {
             if self.live_lease(&scope).is_none() {
-                return Err(wrong_phase(self.scope(&scope)?, "a live lease"));
+                return Err(wrong_phase(self.scope(&scope)?, Needs::LiveLease));
             }
             self.change_scope(context, &scope, |scope| {
                 scope.phase = Phase::Draining;
@@ -283,7 +287,7 @@ impl Machine {
             (Done::Barrier(end), Step::Drain) => {
                 self.verify_barrier(&promotion, *end)?;
                 self.change_promotion(context, promotion.id, |p| p.barrier = Some(*end));
-                format!("barrier after record {end}")
+                StepNote::Barrier { end: *end }
             }
             (Done::Sealed { unsealed, .. }, Step::Seal) => {
                 self.record_seals(context, promotion.id, unsealed)?
@@ -308,8 +312,8 @@ impl Machine {
             _ => return Err(wrong()),
         };
         let is_validation = checks::validation_round_number(promotion.id, done.step).is_some();
-        if is_validation && self.has_cluster_version(CHECKS_SINCE) {
-            let detail = format!("{}: {note}", done.step);
+        if is_validation {
+            let detail = format!("{}: {}", done.step, note.raw());
             self.append_audit(context, "validated", &promotion.id.to_string(), &detail);
         }
         let measured = self.measure_durations(&promotion, done.step, context);
@@ -337,7 +341,7 @@ impl Machine {
         let Promotion { id, scope, from, to, .. } = promotion;
         let found = self.scope(scope)?;
         if !found.is_idle() {
-            return Err(wrong_phase(found, "a job between two runs"));
+            return Err(wrong_phase(found, Needs::IdleJob));
         }
         if let Some(difference) = self.insufficient_signatures(promotion) {
             return Err(Refusal::Void { promotion: *id, differences: vec![difference] });
@@ -367,12 +371,11 @@ impl Machine {
                 record.ended = Some(at);
             }
         });
+        let why = StepFailure::Step { step: failed.step, why: Box::new(failed.why.clone()) };
         if !promotion.is_past_grant() {
-            let why = format!("{} failed: {}", failed.step, failed.why);
-            self.roll_back_promotion(context, failed.promotion, &why);
-        } else if failed.step == Step::Validate && self.has_cluster_version(CHECKS_SINCE) {
-            let detail = format!("{} failed: {}", failed.step, failed.why);
-            self.append_audit(context, "validated", &promotion.id.to_string(), &detail);
+            self.roll_back_promotion(context, failed.promotion, why);
+        } else if failed.step == Step::Validate {
+            self.append_audit(context, "validated", &promotion.id.to_string(), &why.raw());
         }
         Ok(Outcome::Done)
     }
@@ -401,7 +404,7 @@ impl Machine {
         match step {
             // Later steps overwrite the time at which the scope lost its holder, so record the length of the outage so
             // far.
-            Step::Preflight if self.has_cluster_version(LIVENESS_SINCE) => {
+            Step::Preflight => {
                 let scope = self
                     .scopes
                     .get(&promotion.scope)
@@ -447,15 +450,12 @@ impl Machine {
 
     fn require_before_reserve(&self, promotion: &Promotion) -> Result<(), Refusal> {
         match &promotion.state {
-            State::Ended(outcome) => Err(Refusal::Ended {
-                promotion: promotion.id,
-                outcome: outcome.as_str().to_owned(),
-            }),
-            _ if promotion.token.is_some() => Err(Refusal::TooLate {
-                promotion: promotion.id,
-                step: Step::Reserve.to_string(),
-                hint: "let it end, then ask for a promotion back".to_owned(),
-            }),
+            State::Ended(outcome) => {
+                Err(Refusal::Ended { promotion: promotion.id, outcome: outcome.clone() })
+            }
+            _ if promotion.token.is_some() => {
+                Err(Refusal::TooLate { promotion: promotion.id, step: Some(Step::Reserve) })
+            }
             _ => Ok(()),
         }
     }
@@ -466,16 +466,11 @@ impl Machine {
         named: Option<&RegionName>,
     ) -> Result<(), Refusal> {
         let Some(from) = named.filter(|from| **from != scope.assigned) else { return Ok(()) };
-        let epoch = scope.epoch();
         Err(Refusal::NotTheHolder {
             from: from.clone(),
             scope: scope.id.clone(),
             holder: scope.assigned.clone(),
-            epoch: epoch.map_or(0, |epoch| epoch.token.epoch),
-            detail: epoch.map_or(String::new(), |epoch| {
-                let promotion = epoch.promotion.map(|p| format!(", {p}")).unwrap_or_default();
-                format!(" ({}{promotion})", epoch.at.wall)
-            }),
+            epoch: scope.epoch().cloned().map(Box::new),
         })
     }
 
@@ -492,22 +487,5 @@ impl Machine {
             }
         }
         Ok(())
-    }
-}
-
-pub(super) fn is_blank(reason: &Option<String>) -> bool {
-    reason.as_deref().is_none_or(|text| text.trim().is_empty())
-}
-
-fn describe(outcome: &promotion::PromotionOutcome) -> String {
-    use promotion::PromotionOutcome as End;
-    match outcome {
-        End::Done => "the scope is where it should be".to_owned(),
-        End::RolledBack { why } => why.clone(),
-        End::Superseded { by } => format!("by {by}"),
-        End::Denied { by, why } => format!("by {by}: {why}"),
-        End::Cancelled { by } => format!("by {by}"),
-        End::Expired => "nobody agreed in time".to_owned(),
-        End::Void { differences } => describe_differences(differences),
     }
 }

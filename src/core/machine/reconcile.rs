@@ -5,8 +5,11 @@ use crate::model::command::{CommandResult, Outcome, Reconcile};
 use crate::model::reconcile::{
     End, Fates, ForksByRegion, Order, ReconcileResult, Reconciliation, digest,
 };
+use crate::model::record::Conflict;
 use crate::model::record::{RecordKey, Review};
-use crate::model::refusal::{Refusal, invalid};
+use crate::model::refusal::Operation;
+use crate::model::refusal::Problem;
+use crate::model::refusal::Refusal;
 use crate::model::scope::{Scope, ScopeId};
 use crate::model::users::{Actor, Role};
 use crate::types::time::Millis;
@@ -41,30 +44,22 @@ impl Machine {
         let by = context.require_user(Role::Approver)?;
         let scope = self.scope(&request.scope)?;
         self.require_scope_role(&by, Role::Approver, &request.scope)?;
-        let what = format!("reconciling {}", request.scope);
-        if request.reason.trim().is_empty() {
-            return Err(Refusal::ReasonMissing { what });
-        }
-        let refuse = |why: String| Err(invalid(what.clone(), why));
+        let operation = || Operation::Merge { scope: request.scope.clone() };
+        operation().require_reason(&request.reason)?;
         let forks = self.forks(scope);
-        if forks.is_empty() {
-            return refuse("nothing was cut off".to_owned());
-        }
+        operation().require(!forks.is_empty(), Problem::NoForks)?;
         let kept = digest(&forks);
-        if kept != request.forks {
-            let (inspected, kept) = (request.forks.short(), kept.short());
-            return refuse(format!(
-                "the forks are {kept} now, and {inspected} was looked at: look again"
-            ));
-        }
+        operation().require(
+            kept == request.forks,
+            Problem::ForksChanged { inspected: request.forks, now: kept },
+        )?;
         let before = self.reconciliations.get(&request.scope).filter(|known| known.ended.is_none());
         if let Some(open) =
             before.filter(|open| context.now().since(open.at.log) < MERGE_ORDER_TIMEOUT)
         {
-            return refuse(format!(
-                "{} asked for it at {}: its holder is at it",
-                open.by, open.at.wall
-            ));
+            return Err(
+                operation().refuse(Problem::Merging { by: open.by.clone(), at: open.at.wall })
+            );
         }
         let detail = format!("forks {}: {}", kept.short(), request.reason);
         self.append_audit(context, "reconcile", &request.scope.to_string(), &detail);
@@ -120,9 +115,11 @@ impl Machine {
         let open: Vec<u64> = self.open_reviews().filter(own).map(|review| review.id).collect();
         if fates.quarantined > 0 {
             if open.is_empty() {
-                let rows = fates.quarantined;
-                let what = format!("{rows} rows of forks contradict what leads");
-                self.create_review(context, &known.scope, what);
+                self.create_review(
+                    context,
+                    &known.scope,
+                    Conflict::Quarantined { rows: fates.quarantined },
+                );
             }
             return;
         }
@@ -256,9 +253,8 @@ mod tests {
             Grant { role: Role::Approver, tier: Some(warm().tier), region }
         };
         let all = world.scope().policy.members.clone();
-        let denials = |world: &mut World, regions: &[RegionName], version| {
+        let denials = |world: &mut World, regions: &[RegionName]| {
             let cluster = world.machine.cluster.as_mut().unwrap();
-            cluster.version = version;
             let grants = regions.iter().map(|region| grant(region.as_str())).collect();
             cluster.config.people.insert("eve".into(), Person { grants });
             let pause = PauseScope { scope: warm(), reason: "disks".into(), span: Millis::mins(1) };
@@ -273,8 +269,7 @@ mod tests {
             let denied = |answer: CommandResult| matches!(answer, Err(Refusal::NotAllowed { .. }));
             commands.map(|command| denied(world.propose_as("eve", command)))
         };
-        assert_eq!(denials(&mut world, &[WEST.into()], CLUSTER_VERSION), [true; 5]);
-        assert_eq!(denials(&mut world, &all, CLUSTER_VERSION), [false; 5]);
-        assert_eq!(denials(&mut world, &[WEST.into()], 2), [false; 5], "an upgrade is under way");
+        assert_eq!(denials(&mut world, &[WEST.into()]), [true; 5]);
+        assert_eq!(denials(&mut world, &all), [false; 5]);
     }
 }

@@ -3,17 +3,28 @@
 use super::ApplyContext;
 use crate::machine::Machine;
 use crate::model::audit;
+use crate::model::audit::AuditEntry;
 use crate::model::command::{CommandResult, Outcome};
+use crate::model::config::CLUSTER_VERSION;
+use crate::model::config::Cluster;
 use crate::model::config::ClusterId;
+use crate::model::promotion::StepFailure;
+use crate::model::promotion::TermChange;
 use crate::model::promotion::{self, Difference, Promotion, State};
+use crate::model::record::Clock;
 use crate::model::record::{Record, RecordKey, RecordRef};
-use crate::model::refusal::{Refusal, invalid};
+use crate::model::refusal::Operation;
+use crate::model::refusal::Problem;
+use crate::model::refusal::Refusal;
+use crate::model::refusal::unknown_region;
 use crate::model::restore::{Act, Begin, Finish, Progress, Restore, Restored};
+use crate::model::rules::VoidCause;
 use crate::model::rules::{self, RuleDiff};
 use crate::model::scope::{Phase, Scope, ScopeId};
 use crate::model::session::Session;
+use crate::model::users::Actor;
+use crate::model::users::OperatorId;
 use crate::model::users::Role;
-use crate::types::feature::JOB_RESULTS_SINCE;
 use crate::types::position::{Hash, Position};
 use crate::types::region::RegionName;
 use crate::types::text::comma_list;
@@ -40,25 +51,41 @@ impl Machine {
                 if *part < next {
                     return Ok(Outcome::Restoring { next }); // This part was already loaded, so this is a retry.
                 }
-                if *part > next {
-                    return Err(invalid("part", format!("{part} is not the next one, {next}")));
-                }
+                Operation::Restore
+                    .require(*part == next, Problem::PartOutOfOrder { part: *part, next })?;
                 self.validate_restore_part(records)?;
                 records.iter().for_each(|record| self.restore_record(context, record));
                 self.set_next_restore_part(context, next + 1)
             }
             Act::Finish(finish) => {
-                let (begin, next) = self.restore_in_progress(context, restore.backup)?;
-                if finish.parts != next {
-                    return Err(invalid("parts", format!("{next} came, not {}", finish.parts)));
-                }
-                if self.audit_head != begin.audit {
-                    let (has, needs) = (self.audit_head.end.seq, begin.audit.end.seq);
-                    return Err(invalid("audit", format!("ends at {has}, not at {needs}")));
-                }
+                let begin = self.require_complete(context, restore.backup, finish.parts, &[])?;
                 self.finish_restore(context, restore.backup, begin, finish)
             }
+            Act::Resume { audit, parts, restored } => {
+                let begin = self.require_complete(context, restore.backup, *parts, audit)?;
+                self.resume_upgraded(context, begin, audit, restored.as_deref())
+            }
         }
+    }
+
+    /// Returns the header of an upload whose parts have all arrived, and whose audit log is complete with `last_entries`.
+    fn require_complete(
+        &self,
+        context: &ApplyContext,
+        backup: Hash,
+        parts: u32,
+        last_entries: &[AuditEntry],
+    ) -> Result<Begin, Refusal> {
+        let (begin, received) = self.restore_in_progress(context, backup)?;
+        Operation::Restore.require(parts == received, Problem::PartsMissing { received, parts })?;
+        let mut head = self.audit_head.clone();
+        audit::verify(head.end, last_entries)
+            .map_err(|seq| Operation::Restore.refuse(Problem::AuditBroken { seq }))?;
+        last_entries.iter().for_each(|entry| head.advance_to(entry));
+        let (ends_at, needs) = (head.end.seq, begin.audit.end.seq);
+        Operation::Restore
+            .require(head == begin.audit, Problem::AuditIncomplete { ends_at, needs })?;
+        Ok(begin)
     }
 
     fn begin_restore(
@@ -67,9 +94,10 @@ impl Machine {
         backup: Hash,
         begin: &Begin,
     ) -> CommandResult {
-        let by = context.require_user(Role::Admin)?;
-        let people = &begin.cluster.config.people;
-        if !people.get(&by).is_some_and(|person| person.has_global_role(Role::Admin)) {
+        let (by, people) = (uploader(context)?, &begin.cluster.config.people);
+        if !is_upgrade(context)
+            && !people.get(&by).is_some_and(|person| person.has_global_role(Role::Admin))
+        {
             return Err(Refusal::NotAllowed { who: by.to_string(), role: Role::Admin });
         }
         // Discard the records of any earlier attempt.
@@ -95,7 +123,7 @@ impl Machine {
         context: &ApplyContext,
         backup: Hash,
     ) -> Result<(Begin, u32), Refusal> {
-        let by = context.require_user(Role::Admin)?;
+        let by = uploader(context)?;
         match &self.restored {
             Some(Restored {
                 backup: known,
@@ -103,7 +131,7 @@ impl Machine {
                 progress: Progress::Arriving { begin, next },
                 ..
             }) if *known == backup && *who == by => Ok((begin.clone(), *next)),
-            _ => Err(invalid("backup", format!("{} was not begun by {by}", backup.short()))),
+            _ => Err(Operation::Restore.refuse(Problem::NotBegun { backup })),
         }
     }
 
@@ -128,23 +156,23 @@ impl Machine {
             match record {
                 Record::Audit(entry) => {
                     end = audit::verify(end, std::slice::from_ref(entry))
-                        .map_err(|seq| invalid("audit", format!("entry {seq} does not follow")))?;
+                        .map_err(|seq| Operation::Restore.refuse(Problem::AuditBroken { seq }))?;
                 }
                 Record::Roster(entry) => {
-                    let refusal = |why: String| invalid("roster", why);
-                    chain
-                        .push_trusted(entry.signed.clone())
-                        .map_err(|it| refusal(it.to_string()))?;
-                    if entry.number != chain.last_number() {
-                        return Err(refusal(format!("entry {} is out of order", entry.number)));
-                    }
+                    let linked = chain.push_trusted(entry.signed.clone());
+                    linked.map_err(|error| Operation::Restore.refuse(Problem::Chain { error }))?;
+                    let number = entry.number;
+                    Operation::Restore.require(
+                        number == chain.last_number(),
+                        Problem::RosterOutOfOrder { number },
+                    )?;
                 }
                 Record::Clock(_)
                 | Record::Cluster(_)
                 | Record::AuditHead(_)
                 | Record::AuditMarks(_)
                 | Record::Restored(_) => {
-                    return Err(invalid("record", "stands at the backup's beginning"));
+                    return Err(Operation::Restore.refuse(Problem::HeaderInPart));
                 }
                 _ => {}
             }
@@ -152,50 +180,16 @@ impl Machine {
         Ok(())
     }
 
-    /// Loads one record from a backup. Skips the kinds of records that a restored cluster must not inherit.
-    fn restore_record(&mut self, context: &mut ApplyContext, record: &Record) {
-        let key = match record {
-            Record::Audit(entry) => {
-                self.audit_head.advance_to(entry);
-                context.mark_record_changed(RecordKey::AuditHead);
-                return self.store_audit_entry(context, entry.clone());
-            }
-            Record::Region(it) => RecordKey::Region(it.name.clone()),
-            Record::Scope(it) => RecordKey::Scope(it.id.clone()),
-            Record::Retired(it) => RecordKey::Retired(it.id.clone()),
-            Record::Promotion(it) => RecordKey::Promotion(it.id),
-            Record::Review(it) => RecordKey::Review(it.id),
-            Record::Rule(it) => RecordKey::Rule(it.id),
-            Record::Preference(_) => RecordKey::Preference,
-            Record::Glass(it) => RecordKey::Glass(it.promotion),
-            Record::Roster(it) => RecordKey::Roster(it.number),
-            Record::Proof(it) => RecordKey::Proof(it.scope.clone()),
-            Record::Revocations(_) => RecordKey::Revocations,
-            Record::WorkerKeys(_) => RecordKey::WorkerKeys,
-            Record::UserCertificates(_) => RecordKey::UserCertificates,
-            Record::Universe(it) => RecordKey::Universe(it.scope.clone(), it.venue.clone()),
-            // Sessions, requests and other transient records belong to the old cluster. The remaining kinds are set
-            // from the backup's header.
-            Record::Session(_)
-            | Record::Request(_)
-            | Record::Receipt(_)
-            | Record::Incident(_)
-            | Record::Job(_)
-            | Record::Statement(_)
-            | Record::Enrollment(_)
-            | Record::Drain(_)
-            | Record::Scheduled(_)
-            | Record::Drill(_)
-            | Record::LostSignatures(_)
-            | Record::Reconciliation(_)
-            | Record::Clock(_)
-            | Record::Cluster(_)
-            | Record::AuditHead(_)
-            | Record::AuditMarks(_)
-            | Record::Restored(_) => return,
-        };
-        context.mark_record_changed(key);
-        self.load(record.clone());
+    /// Loads one record of an upload. A restored cluster inherits only the lasting records, and an upgraded one all.
+    pub(super) fn restore_record(&mut self, context: &mut ApplyContext, record: &Record) {
+        if let Record::Audit(entry) = record {
+            self.audit_head.advance_to(entry);
+            context.mark_record_changed(RecordKey::AuditHead);
+            self.store_audit_entry(context, entry.clone());
+        } else if is_upgrade(context) || is_in_backup(&record.key()) {
+            context.mark_record_changed(record.key());
+            self.load(record.clone());
+        }
     }
 
     fn finish_restore(
@@ -206,28 +200,21 @@ impl Machine {
         finish: &Finish,
     ) -> CommandResult {
         let by = context.require_user(Role::Admin)?;
-        let from = begin.cluster.id;
-        let taken = begin.clock.now;
-        let mut cluster = begin.cluster;
+        let Begin { mut cluster, clock, .. } = begin;
+        let (from, taken) = (cluster.id, clock.now);
         cluster.id = finish.id;
         cluster.incarnation = finish.incarnation.max(cluster.incarnation.saturating_add(1));
         for address in &finish.seats {
             let Some(region) = cluster.config.regions.get_mut(&address.region) else {
-                return Err(invalid("region", format!("{} is not configured", address.region)));
+                return Err(unknown_region(&address.region));
             };
             (region.node, region.raft, region.api) =
                 (address.node, address.raft.clone(), address.api.clone());
         }
         let incarnation = cluster.incarnation;
         let lease_duration = cluster.config.timing.expiry();
-        self.cluster = Some(cluster);
-        context.mark_record_changed(RecordKey::Cluster);
-        // `LogTime` continues from the backup, because the restored deadlines are expressed in it.
-        let log = self.clock.now.log.max(taken.log);
-        let (next_promotion, next_review) = (begin.clock.next_promotion, begin.clock.next_review);
-        self.clock.now.log = log;
-        (self.clock.next_promotion, self.clock.next_review) = (next_promotion, next_review);
-        context.at.log = log;
+        self.continue_cluster(context, cluster, clock);
+        let log = context.now();
         self.end_open_requests(context, from, finish.id);
         self.clear_leases_and_reports(context);
         self.raise_tokens(context, incarnation);
@@ -238,7 +225,12 @@ impl Machine {
         );
         self.append_audit(context, "restore", &finish.id.to_string(), &detail);
         let change = RuleDiff::Restore { from, backup, taken };
-        let rule = self.open_rule(context, &by, change, Some("restored from a backup".to_owned()));
+        let rule = self.open_rule(
+            context,
+            context.actor.clone(),
+            change,
+            Some("restored from a backup".to_owned()),
+        );
         let quiet_until = log + lease_duration;
         let progress = Progress::Waiting { rule, quiet_until };
         self.restored = Some(Restored { backup, by, from, progress });
@@ -250,18 +242,30 @@ impl Machine {
         Ok(Outcome::Rule { id: rule, people_missing })
     }
 
+    /// Creates the cluster of a finished upload. `LogTime` continues, because the uploaded deadlines are expressed in it.
+    pub(super) fn continue_cluster(
+        &mut self,
+        context: &mut ApplyContext,
+        mut cluster: Cluster,
+        clock: Clock,
+    ) {
+        cluster.version = CLUSTER_VERSION;
+        context.at.log = context.now().max(clock.now.log);
+        self.clock = Clock { now: context.at, ..clock };
+        context.mark_record_changed(RecordKey::Cluster);
+        self.load(Record::Cluster(cluster));
+    }
+
     /// Ends all open promotions and rule changes, because their approvals were given to another cluster. A promotion
     /// past its grant ends as done, and its scope stays in the new region.
     fn end_open_requests(&mut self, context: &mut ApplyContext, from: ClusterId, to: ClusterId) {
-        const REASON: &str = "the cluster was restored from a backup";
-        let (field, bound, now) = ("cluster".to_owned(), from.to_string(), to.to_string());
-        let differences = vec![Difference { field, bound, now }];
+        let differences = vec![TermChange::Restored { was: from, now: to }.into()];
         let outcome = |it: &Promotion| match it.state {
             _ if it.is_past_grant() => promotion::PromotionOutcome::Done,
             State::Waiting => {
                 promotion::PromotionOutcome::Void { differences: differences.clone() }
             }
-            _ => promotion::PromotionOutcome::RolledBack { why: REASON.to_owned() },
+            _ => promotion::PromotionOutcome::RolledBack { why: StepFailure::Restored },
         };
         let open = self.promotions.values().filter(|it| it.is_open());
         for (id, outcome) in open.map(|it| (it.id, outcome(it))).collect::<Vec<_>>() {
@@ -270,20 +274,19 @@ impl Machine {
         let rules: Vec<_> =
             self.rules.values().filter(|rule| rule.is_open()).map(|rule| rule.id).collect();
         for id in rules {
-            self.end_rule(context, id, rules::RuleOutcome::Void { why: REASON.to_owned() });
+            self.end_rule(context, id, rules::RuleOutcome::Void { why: VoidCause::Restored });
         }
     }
 
     /// Clears all leases, reservations and region reports, so that no session holds anything in the restored cluster.
     fn clear_leases_and_reports(&mut self, context: &mut ApplyContext) {
         let ids: Vec<ScopeId> = self.scopes.keys().cloned().collect();
-        let keeps_jobs_idle = self.has_cluster_version(JOB_RESULTS_SINCE);
         for id in ids {
             self.change_scope(context, &id, |scope| {
                 scope.lease = None;
                 scope.reservation = None;
                 scope.moving = None;
-                scope.kept_until = scope.kept_until.filter(|_| keeps_jobs_idle && scope.is_idle());
+                scope.kept_until = scope.kept_until.filter(|_| scope.is_idle());
                 scope.regrants.clear();
                 scope.phase = Phase::Vacant;
             });
@@ -366,7 +369,7 @@ impl Machine {
             self.reporting_sinks(scope).map(|(region, it)| (region.clone(), it.end)).collect();
         if ends.len() < scope.sinks_needed() {
             let is_silent = |region: &&RegionName| self.usable_sink_of(region, &scope.id).is_none();
-            let missing = comma_list(scope.policy.members.iter().filter(is_silent));
+            let missing = scope.policy.members.iter().filter(is_silent).cloned().collect();
             return Err(Refusal::NotSealed { scope: scope.id.clone(), missing });
         }
         let own = session.report.scopes.get(&scope.id).map(|r| r.end).unwrap_or(Position::START);
@@ -382,31 +385,45 @@ impl Machine {
     }
 }
 
+/// Returns whether a record outlasts its cluster. Sessions, requests and the like belong to the cluster that made them.
+fn is_in_backup(key: &RecordKey) -> bool {
+    use RecordKey::*;
+    matches!(
+        key,
+        Region(_)
+            | Scope(_)
+            | Retired(_)
+            | Promotion(_)
+            | Review(_)
+            | Rule(_)
+            | Preference
+            | Glass(_)
+            | Roster(_)
+            | Proof(_)
+            | Revocations
+            | Universe(..)
+            | WorkerKeys
+            | UserCertificates
+    )
+}
+
+pub(super) fn is_upgrade(context: &ApplyContext) -> bool {
+    matches!(context.actor, Actor::Node(_))
+}
+
+fn uploader(context: &ApplyContext) -> Result<OperatorId, Refusal> {
+    match is_upgrade(context) {
+        true => Ok(OperatorId(context.actor.to_string())),
+        false => context.require_user(Role::Admin),
+    }
+}
+
 /// Returns a backup of the state machine: its header and its records, or `None` before initialization. Audit entries
 /// are not included; the caller reads them from the complete audit log.
 pub fn backup(machine: &Machine) -> Option<(Begin, Vec<Record>)> {
     let cluster = machine.cluster()?.clone();
     let clock = machine.clock();
-    let kept = |key: &RecordKey| {
-        matches!(
-            key,
-            RecordKey::Region(_)
-                | RecordKey::Scope(_)
-                | RecordKey::Retired(_)
-                | RecordKey::Promotion(_)
-                | RecordKey::Review(_)
-                | RecordKey::Rule(_)
-                | RecordKey::Preference
-                | RecordKey::Glass(_)
-                | RecordKey::Roster(_)
-                | RecordKey::Proof(_)
-                | RecordKey::Revocations
-                | RecordKey::Universe(..)
-                | RecordKey::WorkerKeys
-                | RecordKey::UserCertificates
-        )
-    };
-    let keys = machine.keys().into_iter().filter(kept);
+    let keys = machine.keys().into_iter().filter(is_in_backup);
     let records = keys.filter_map(|key| machine.record(&key).map(RecordRef::to_record)).collect();
     let (audit, marks) = (machine.audit_head.clone(), machine.audit_retention_marks.clone());
     Some((Begin { cluster, clock, audit, marks }, records))

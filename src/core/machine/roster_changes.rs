@@ -4,21 +4,25 @@
 //! other follows in the same log entry.
 
 use super::{ApplyContext, Machine};
-use crate::model::command::signing::{InitializeSigned, OfferRoster};
+use crate::model::command::signing::OfferRoster;
 use crate::model::command::{CommandResult, Outcome};
 use crate::model::config::ClusterConfig;
 use crate::model::promotion::State;
+use crate::model::promotion::TermChange;
 use crate::model::record::RecordKey;
+use crate::model::refusal::Problem;
 use crate::model::refusal::Refusal;
 use crate::model::restore::Restored;
 use crate::model::roster::chain::{ChainError, EntryBasis, RosterChain};
+use crate::model::roster::change::validate_key;
 use crate::model::roster::change::{RosterChange, refusal, require};
 use crate::model::roster::listed::Listed;
 use crate::model::roster::{QUORUM_MIN, Roster, count};
+use crate::model::rules::VoidCause;
 use crate::model::rules::{RuleChange, RuleDiff, RuleOutcome, RuleState};
 use crate::model::statement::{ProposalId, Statement};
 use crate::model::users::{Actor, OperatorId, Role};
-use crate::types::feature::{COMPLETE_ROSTER_SINCE, SIGNED_APPROVALS_SINCE};
+use crate::types::ssh::PublicKey;
 use crate::types::text::comma_list;
 use crate::types::time::Stamp;
 
@@ -39,21 +43,20 @@ impl Machine {
         })
     }
 
-    /// Creates a cluster and requests its first roster, which only the admin who sends the command must sign.
-    pub(super) fn initialize_signed(
+    /// Requests a new cluster's first roster, which only the admin who initializes the cluster must sign.
+    pub(crate) fn request_first_roster(
         &mut self,
         context: &mut ApplyContext,
-        command: &InitializeSigned,
+        key: &PublicKey,
     ) -> CommandResult {
-        let InitializeSigned { init, key } = command;
-        let user = context.require_user(Role::Admin)?;
-        if init.version < SIGNED_APPROVALS_SINCE {
-            return Err(Refusal::Version { needs: SIGNED_APPROVALS_SINCE, has: init.version });
-        }
-        key.validate().map_err(|error| refusal(error.to_string()))?;
-        self.initialize(context, init)?;
-        let change = RuleDiff::Roster(RosterChange::Found { user: user.clone(), key: key.clone() });
-        let id = self.open_rule(context, &user, change, Some("a new cluster".to_owned()));
+        let change =
+            RosterChange::Found { user: context.require_user(Role::Admin)?, key: key.clone() };
+        let id = self.open_rule(
+            context,
+            context.actor.clone(),
+            RuleDiff::Roster(change),
+            Some("a new cluster".to_owned()),
+        );
         Ok(Outcome::Rule { id, people_missing: 1 })
     }
 
@@ -71,17 +74,16 @@ impl Machine {
         let assigned = |id: &_| {
             self.scopes.get(id).or(self.retired_scopes.get(id)).map(|it| it.assigned.clone())
         };
-        let is_current_version = self.has_cluster_version(COMPLETE_ROSTER_SINCE);
-        let before = self.cluster.as_ref().filter(|_| is_current_version).map(|it| &it.config);
-        match (change, by) {
-            (RuleDiff::Configuration { edits }, _) if current.is_some() => {
+        let before = self.cluster.as_ref().map(|it| &it.config);
+        match change {
+            RuleDiff::Configuration { edits } if current.is_some() => {
                 next.follow_config(&self.edited_config(edits)?, before, assigned);
                 self.list_first_workers(&mut next);
             }
-            (RuleDiff::Roster(change), Actor::Person(by)) => {
+            RuleDiff::Roster(change) => {
                 let config = &self.cluster.as_ref().ok_or(Refusal::NotFounded)?.config;
                 self.check_roster_change(change, config)?;
-                if change.is_first() && is_current_version {
+                if change.is_first() {
                     next.listed = Some(Listed::default());
                 }
                 change.apply(&mut next, by)?;
@@ -115,9 +117,7 @@ impl Machine {
         (next.number, next.previous) = (next.number + 1, self.signing.chain.last_hash());
         let mut statement = Statement::new("");
         next.write(&mut statement);
-        require(Roster::read(&statement).as_ref() == Some(&next), || {
-            "the names of users and regions may contain only letters, digits and . _ -".to_owned()
-        })?;
+        require(Roster::read(&statement).as_ref() == Some(&next), Problem::Names)?;
         Ok(Some(next))
     }
 
@@ -127,18 +127,14 @@ impl Machine {
         config: &ClusterConfig,
     ) -> Result<(), Refusal> {
         match (change.is_first(), self.roster()) {
-            (true, Some(_)) => return Err(refusal("signed approvals are already on")),
+            (true, Some(_)) => return Err(refusal(Problem::SigningOn)),
             (false, None) => {
-                return Err(refusal(
-                    "signed approvals are off; first run: cryptorun roster enable",
-                ));
+                return Err(refusal(Problem::NoRoster));
             }
             _ => {}
         }
         let configured = |user: &OperatorId| {
-            require(config.people.contains_key(user), || {
-                format!("{user} is not in the configuration")
-            })
+            require(config.people.contains_key(user), Problem::NotConfigured { user: user.clone() })
         };
         match change {
             RosterChange::Start { keys } => {
@@ -148,12 +144,8 @@ impl Machine {
                     .map(|it| it.rule)
                     .chain(self.schedule.values().map(|it| it.rule))
                     .chain(self.drills.values().map(|it| it.rule));
-                let unsigned = comma_list(unsigned);
-                require(unsigned.is_empty(), || {
-                    format!(
-                        "the drain or scheduled switchover {unsigned} has no signatures; end it first"
-                    )
-                })?;
+                let rules: Vec<_> = unsigned.collect();
+                require(rules.is_empty(), Problem::UnsignedInEffect { rules })?;
                 keys.keys().try_for_each(configured)
             }
             RosterChange::Found { user, .. }
@@ -215,7 +207,7 @@ impl Machine {
         self.void_promotions(
             context,
             |it| it.state == State::Waiting && !is_stated(it.id),
-            "unsigned approvals",
+            TermChange::Unsigned,
         );
         self.restate_rules(context);
     }
@@ -294,19 +286,17 @@ impl Machine {
         if !matches!(context.actor, Actor::Worker(_)) {
             return Err(context.not_allowed(Role::Admin));
         }
-        let refused = |error: ChainError| refusal(error.to_string());
+        let refused = |error| refusal(Problem::Chain { error });
         let is_restoring = self.restored.as_ref().and_then(Restored::pending_rule).is_some();
         let mut chain = self.signing.chain.clone();
         let error = match chain.current().is_some().then(|| chain.extend(&offer.entries)) {
             Some(Ok(added)) if added.is_empty() => return Ok(Outcome::Done),
             // The holder of the CA can pose as a worker, and must not skip a recovery's delay that way.
             Some(Ok(added)) if added.contains(&EntryBasis::Recovery) && !is_restoring => {
-                return Err(refusal(
-                    "a recovery is taken from a worker only while a restore waits",
-                ));
+                return Err(refusal(Problem::OfferedRecovery));
             }
             Some(Ok(_)) if offer.entries.iter().any(|it| self.has_rejected(&it.statement)) => {
-                return Err(refusal("an offered entry is from a request that was not applied"));
+                return Err(refusal(Problem::OfferedRejected));
             }
             Some(Ok(_)) => {
                 self.install_chain(context, chain);
@@ -351,11 +341,7 @@ impl Machine {
         let is_suspect = |rule: &&RuleChange| matches!((&rule.change, &rule.requester), (RuleDiff::Roster(_), Actor::Person(user)) if self.is_suspended(user));
         let waiting = self.rules.values().filter(|rule| rule.is_open()).filter(is_suspect);
         for id in waiting.map(|rule| rule.id).collect::<Vec<_>>() {
-            self.end_rule(
-                context,
-                id,
-                RuleOutcome::Void { why: "its requester is suspended".to_owned() },
-            );
+            self.end_rule(context, id, RuleOutcome::Void { why: VoidCause::RequesterSuspended });
         }
     }
 
@@ -376,9 +362,7 @@ impl Machine {
     /// Applies an approved rule change together with its roster entry.
     pub(super) fn carry_out_rule(&mut self, context: &mut ApplyContext, rule: &RuleChange) {
         match self.chain_after(rule) {
-            Err(error) => {
-                self.end_rule(context, rule.id, RuleOutcome::Void { why: error.to_string() })
-            }
+            Err(error) => self.end_rule(context, rule.id, Problem::Chain { error }.into()),
             Ok(chain) => {
                 self.apply_rule(context, rule);
                 self.end_rule(context, rule.id, RuleOutcome::Applied);
@@ -393,24 +377,19 @@ fn check_first_users(roster: &Roster, config: &ClusterConfig) -> Result<(), Refu
     let approvers = config.human_users().filter(|it| it.has_global_role(Role::Approver));
     let needs = roster.approvers_needed().max(count(approvers).min(QUORUM_MIN));
     let has = count(roster.active_with_role(Role::Approver));
-    require(has >= needs && !roster.active_with_role(Role::Admin).is_empty(), || {
-        format!(
-            "it needs the keys of {needs} approvers, an admin among them, and has {has}; each runs: cryptorun user add-key"
-        )
-    })
+    require(
+        has >= needs && !roster.active_with_role(Role::Admin).is_empty(),
+        Problem::TooFewKeys { has, needs },
+    )
 }
 
 /// Refuses a change after which requests could no longer be signed, unless they already cannot.
 fn check_no_lockout(current: &Roster, next: &Roster) -> Result<(), Refusal> {
-    const SAFE_ORDER: &str = "first add the successor to the configuration and apply it, then run `cryptorun user invite` for them, and then repeat this change";
-    require(next.approvers_missing() <= current.approvers_missing(), || {
-        let (has, needs) = (next.active_with_role(Role::Approver).len(), next.approvers_needed());
-        format!(
-            "{has} of the {needs} approvers that a request needs would have a key; {SAFE_ORDER}"
-        )
-    })?;
+    let (has, needs) = (next.active_with_role(Role::Approver).len(), next.approvers_needed());
+    require(
+        next.approvers_missing() <= current.approvers_missing(),
+        Problem::ApproversLockedOut { has, needs },
+    )?;
     let has_admin = |roster: &Roster| !roster.active_with_role(Role::Admin).is_empty();
-    require(has_admin(next) || !has_admin(current), || {
-        format!("no admin would have a key; {SAFE_ORDER}")
-    })
+    require(has_admin(next) || !has_admin(current), Problem::AdminsLockedOut)
 }

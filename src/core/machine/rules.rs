@@ -1,21 +1,22 @@
 //! Commands that request, approve, deny and cancel rule changes. A rule change is applied with its last approval.
 
-use super::promotions::is_blank;
-use super::{ApplyContext, LEGACY_COMMAND_HASH, Machine};
+use super::{ApplyContext, Machine};
+use crate::model::approvals::Approvals;
+use crate::model::audit::sentence::AuditFact;
 use crate::model::command::{
     ApproveRules, CancelRules, CommandResult, DenyRules, Outcome, ProposeRules,
 };
 use crate::model::config::CLUSTER_VERSION;
 use crate::model::drill::DrillPlan;
-use crate::model::promotion::Approval;
 use crate::model::record::RecordKey;
-use crate::model::refusal::{Refusal, invalid};
+use crate::model::refusal::Operation;
+use crate::model::refusal::Problem;
+use crate::model::refusal::Refusal;
 use crate::model::restore::Progress;
 use crate::model::roster::change::RosterChange;
 use crate::model::rules::{self, RuleChange, RuleDiff, RuleId, RuleState};
 use crate::model::statement::ProposalId;
 use crate::model::users::{Actor, OperatorId, Role};
-use crate::types::feature::{COMMAND_ENCODING_SINCE, MASKED_SECRETS_SINCE, SUPERSEDING_SINCE};
 use crate::types::text::{FreeText, raw_reason};
 use crate::types::time::Millis;
 use std::collections::BTreeMap;
@@ -36,10 +37,12 @@ impl Machine {
     /// The refusal that the request would get.
     pub fn may_propose(&self, who: &OperatorId, change: &RuleDiff) -> Result<(), Refusal> {
         match change {
-            RuleDiff::Roster(RosterChange::Found { .. }) => Err(invalid(
-                "roster",
-                "only a new cluster begins with one key; run: cryptorun roster enable",
-            )),
+            RuleDiff::Roster(RosterChange::Found { .. }) => {
+                Err(Operation::ChangeRoster.refuse(Problem::SingleKey))
+            }
+            RuleDiff::ClusterVersion { .. } => {
+                Err(Operation::Upgrade.refuse(Problem::UpgradesItself))
+            }
             RuleDiff::Roster(
                 RosterChange::AddKey { user, .. } | RosterChange::RemoveKey { user, .. },
             ) if user == who && self.is_approver_anywhere(who) && !self.is_suspended(who) => Ok(()),
@@ -61,10 +64,9 @@ impl Machine {
             RuleDiff::Roster(RosterChange::Suspend { .. })
                 if rule.requester != Actor::Person(who.clone()) =>
             {
-                Err(invalid(
-                    id.to_string(),
-                    format!("only {}, who requested it, signs a suspension", rule.requester),
-                ))
+                let requester = rule.requester.clone();
+                Err(Operation::Approve { request: ProposalId::Rule(id) }
+                    .refuse(Problem::OnlyRequesterSigns { requester }))
             }
             RuleDiff::Roster(RosterChange::Reinstate { user })
                 if user == who
@@ -82,12 +84,20 @@ impl Machine {
         context: &mut ApplyContext,
         proposal: &ProposeRules,
     ) -> CommandResult {
-        let who = context.require_user(proposal.change.proposer_role())?;
-        self.may_propose(&who, &proposal.change)?;
+        if *context.actor != Actor::Controller
+            || self.missing_protection().as_ref() != Some(&proposal.change)
+        {
+            self.may_propose(
+                &context.require_user(proposal.change.proposer_role())?,
+                &proposal.change,
+            )?;
+        }
         self.validate_change(&proposal.change)?;
         self.roster_after(&proposal.change, context.actor)?;
-        if let RuleDiff::Drain { region, .. } = &proposal.change {
-            self.require_drain_targets(region, &who)?;
+        if let (RuleDiff::Drain { region, .. }, Actor::Person(who)) =
+            (&proposal.change, context.actor)
+        {
+            self.require_drain_targets(region, who)?;
         }
         let same = |rule: &&RuleChange| rule.is_open() && rule.change.blocks(&proposal.change);
         if let Some(waiting) = self.rules.values().find(same) {
@@ -96,23 +106,20 @@ impl Machine {
         if proposal.change == RuleDiff::Adopt {
             self.adopt_roster(context);
         }
-        let id = self.open_rule(context, &who, proposal.change.clone(), proposal.reason.clone());
+        let id = self.open_rule(
+            context,
+            context.actor.clone(),
+            proposal.change.clone(),
+            proposal.reason.clone(),
+        );
         self.apply_rule_if_approved(context, id)
     }
 
-    /// Returns a change as the audit log shows it. Before cluster version 3, secrets in addresses are not masked.
-    fn audited_change(&self, rule: &RuleChange) -> RuleDiff {
-        match self.has_cluster_version(MASKED_SECRETS_SINCE) {
-            true => rule.change.redacted(rule.id),
-            false => rule.change.clone(),
-        }
-    }
-
     /// Opens a rule change. Without signed approvals, the requester is its first approver.
-    pub(super) fn open_rule(
+    pub(crate) fn open_rule(
         &mut self,
         context: &mut ApplyContext,
-        who: &OperatorId,
+        requester: Actor,
         change: RuleDiff,
         reason: Option<String>,
     ) -> RuleId {
@@ -121,6 +128,7 @@ impl Machine {
         let lifetime = match (&change, self.roster()) {
             // These never expire, because the cluster needs them until they are approved.
             (RuleDiff::Restore { .. } | RuleDiff::Roster(RosterChange::Found { .. }), _) => None,
+            _ if requester == Actor::Controller => None,
             (_, Some(roster)) if change.is_recovery() => {
                 Some(Millis(roster.settings.recovery_delay.0 + RECOVERY_GRACE.0))
             }
@@ -129,21 +137,26 @@ impl Machine {
         let expires = lifetime.map(|span| (context.now() + span, context.at.wall + span));
         let is_signed = self.is_signed_change(&change);
         let reason = reason.filter(|reason| !reason.trim().is_empty()).map(FreeText::from);
-        let approval = Approval { at: context.at, reason: reason.clone(), certificate: None };
+        let approvals = match &requester {
+            Actor::Person(user) => {
+                Approvals::of_requester(user, reason.clone(), context.at, is_signed)
+            }
+            _ => Approvals::default(),
+        };
         let config = self.cluster.as_ref().map(|cluster| &cluster.config);
         let rule = RuleChange {
             id,
             change,
-            requester: context.actor.clone(),
+            requester,
             reason,
             opened: context.at,
             expires,
             people_needed: config.map_or(0, |it| it.approvals_for_rule_change()),
-            approvals: (!is_signed).then(|| (who.clone(), approval)).into_iter().collect(),
+            approvals,
             state: RuleState::Waiting,
             ended: None,
         };
-        let asked = format!("{}: {}", self.audited_change(&rule), raw_reason(&rule.reason));
+        let asked = format!("{}: {}", rule.change.redacted(rule.id), raw_reason(&rule.reason));
         context.mark_record_changed(RecordKey::Rule(id));
         self.rules.insert(id, rule);
         self.restate_rule(context, id);
@@ -158,46 +171,34 @@ impl Machine {
         context: &mut ApplyContext,
         approve: &ApproveRules,
     ) -> CommandResult {
-        let operator = context.require_user(Role::Approver)?;
-        self.require_rule_approver(&operator, approve.rule)?;
+        let request = ProposalId::Rule(approve.rule);
+        let (operator, approval) =
+            self.check_approval(context, request, &approve.reason, &approve.certificate)?;
         let rule = self.waiting_rule(approve.rule)?.clone();
-        self.require_signature(context, ProposalId::Rule(rule.id))?;
-        if rule.approvals.contains_key(&operator) {
-            return Err(Refusal::SamePersonRule { operator, rule: rule.id });
-        }
-        // With signed approvals, the requester signs after the request and need not give a reason either.
-        let has_reason =
-            rule.reason.is_some() || rule.approvals.values().any(|it| !it.is_without_reason());
-        if !has_reason && is_blank(&approve.reason) && rule.requester != *context.actor {
-            return Err(Refusal::ReasonMissing { what: format!("approving {}", rule.id) });
-        }
-        let revoked = self.revoked_rule_approver(&rule).map(|revoked| {
-            invalid(rule.id.to_string(), format!("{} {}", revoked.field, revoked.now))
-        });
+        let revoked =
+            self.revoked_rule_approver(&rule).map(|why| Operation::Approve { request }.refuse(why));
         if let Some(refusal) = revoked.or(self.validate_change(&rule.change).err()) {
-            let why = refusal.to_string();
-            self.end_rule(context, rule.id, rules::RuleOutcome::Void { why });
+            self.end_rule(context, rule.id, refusal.clone().into());
             return Err(refusal);
         }
-        self.record_signature(context, ProposalId::Rule(rule.id));
-        let approval = Approval {
-            at: context.at,
-            reason: approve.reason.clone().map(Into::into),
-            certificate: approve.certificate.clone(),
-        };
+        self.record_signature(context, request);
         let mut missing = 0;
         self.change_rule(context, rule.id, |rule| {
             rule.approvals.insert(operator, approval);
             missing = rule.approvals_missing();
         });
         let reason = approve.reason.as_deref().unwrap_or("none given");
-        let detail = format!("{}: {reason}; {missing} more needed", self.audited_change(&rule));
+        let detail = format!("{}: {reason}; {missing} more needed", rule.change.redacted(rule.id));
         self.append_audit(context, "approve", &rule.id.to_string(), &detail);
         self.apply_rule_if_approved(context, rule.id)
     }
 
     /// Applies a rule change if it has all its approvals, and returns the number still missing.
-    fn apply_rule_if_approved(&mut self, context: &mut ApplyContext, id: RuleId) -> CommandResult {
+    pub(crate) fn apply_rule_if_approved(
+        &mut self,
+        context: &mut ApplyContext,
+        id: RuleId,
+    ) -> CommandResult {
         let rule = self.rules.get(&id).ok_or(Refusal::NoRule { rule: id })?.clone();
         let people_missing = rule.approvals_missing();
         if people_missing == 0 && rule.is_open() {
@@ -208,7 +209,6 @@ impl Machine {
 
     pub(super) fn apply_rule(&mut self, context: &mut ApplyContext, rule: &RuleChange) {
         match &rule.change {
-            RuleDiff::ClusterVersion { to, .. } => self.raise_version(context, *to),
             RuleDiff::Restore { .. } => {
                 self.approve_restore(context);
                 self.record_all_proofs(context, rule.id);
@@ -218,7 +218,10 @@ impl Machine {
                 self.record_all_proofs(context, rule.id);
             }
             // The roster's entry is in the statement, and a permit is the applied rule change itself.
-            RuleDiff::Roster(_) | RuleDiff::Members(_) | RuleDiff::Data(_) => {}
+            RuleDiff::Roster(_)
+            | RuleDiff::Members(_)
+            | RuleDiff::Data(_)
+            | RuleDiff::ClusterVersion { .. } => {}
             RuleDiff::Drain { region, span } => self.begin_drain(context, rule, region, *span),
             RuleDiff::Switchover { scope, to, at } => {
                 self.add_scheduled(context, rule, (scope, to, *at))
@@ -236,9 +239,7 @@ impl Machine {
         let by = context.require_user(Role::Approver)?;
         self.require_global_role(&by, Role::Approver)?;
         let id = self.waiting_rule(deny.rule)?.id;
-        if deny.reason.trim().is_empty() {
-            return Err(Refusal::ReasonMissing { what: format!("denying {id}") });
-        }
+        Operation::Deny { request: ProposalId::Rule(id) }.require_reason(&deny.reason)?;
         self.end_rule(context, id, rules::RuleOutcome::Denied { by, why: deny.reason.clone() });
         Ok(Outcome::Done)
     }
@@ -274,13 +275,11 @@ impl Machine {
         for id in expired {
             self.end_rule(context, id, rules::RuleOutcome::Expired);
         }
-        if self.has_cluster_version(SUPERSEDING_SINCE) {
-            let waiting = self.rules.values().filter(|rule| rule.is_open());
-            let inapplicable = waiting
-                .filter_map(|rule| Some((rule.id, self.outcome_if_inapplicable(context, rule)?)));
-            for (id, outcome) in inapplicable.collect::<Vec<_>>() {
-                self.end_rule(context, id, outcome);
-            }
+        let waiting = self.rules.values().filter(|rule| rule.is_open());
+        let inapplicable = waiting
+            .filter_map(|rule| Some((rule.id, self.outcome_if_inapplicable(context, rule)?)));
+        for (id, outcome) in inapplicable.collect::<Vec<_>>() {
+            self.end_rule(context, id, outcome);
         }
         while self.rules.len() > MAX_RULES_KEPT {
             // Prune the oldest first. The newest must stay, because the next id is derived from it.
@@ -296,16 +295,13 @@ impl Machine {
         context: &ApplyContext,
         rule: &RuleChange,
     ) -> Option<rules::RuleOutcome> {
-        let void = |why: String| rules::RuleOutcome::Void { why };
         match &rule.change {
             RuleDiff::Switchover { at, .. } | RuleDiff::Drill(DrillPlan { at, .. })
                 if context.at.wall >= *at =>
             {
                 Some(rules::RuleOutcome::Expired)
             }
-            RuleDiff::Configuration { edits } => {
-                self.edited_config(edits).err().map(|refusal| void(refusal.to_string()))
-            }
+            RuleDiff::Configuration { edits } => self.edited_config(edits).err().map(Into::into),
             // A restore request waits indefinitely. `restate_rule` checks a change of the roster.
             RuleDiff::Restore { .. } | RuleDiff::Roster(_) => None,
             RuleDiff::ClusterVersion { .. }
@@ -314,9 +310,7 @@ impl Machine {
             | RuleDiff::Drill(_)
             | RuleDiff::Members(_)
             | RuleDiff::Data(_)
-            | RuleDiff::Adopt => self
-                .revoked_rule_approver(rule)
-                .map(|revoked| void(format!("{} {}", revoked.field, revoked.now))),
+            | RuleDiff::Adopt => self.revoked_rule_approver(rule).map(Into::into),
         }
     }
 
@@ -341,7 +335,7 @@ impl Machine {
         id: RuleId,
         outcome: rules::RuleOutcome,
     ) {
-        let (action, detail) = (outcome.as_str(), outcome.to_string());
+        let (action, detail) = (outcome.as_str(), (context.wording)(AuditFact::RuleEnd(&outcome)));
         self.set_rule_outcome(context, id, outcome);
         self.append_end_audit(context, action, id, &detail);
     }
@@ -361,12 +355,12 @@ impl Machine {
     /// Returns a rule change that waits for approval. Also checks its expiry, which may have passed without a tick.
     pub(super) fn waiting_rule(&self, id: RuleId) -> Result<&RuleChange, Refusal> {
         let rule = self.rules.get(&id).ok_or(Refusal::NoRule { rule: id })?;
-        let ended = |outcome: String| Refusal::RuleEnded { rule: id, outcome };
+        let ended = |outcome| Refusal::RuleEnded { rule: id, outcome };
         match &rule.state {
-            RuleState::Ended(outcome) => Err(ended(outcome.to_string())),
+            RuleState::Ended(outcome) => Err(ended(outcome.clone())),
             RuleState::Waiting => match rule.expires {
                 Some((log, wall)) if self.clock.now.log >= log || self.clock.now.wall >= wall => {
-                    Err(ended(rules::RuleOutcome::Expired.to_string()))
+                    Err(ended(rules::RuleOutcome::Expired))
                 }
                 _ => Ok(rule),
             },
@@ -376,20 +370,7 @@ impl Machine {
     /// Checks that a change is valid in the current state.
     fn validate_change(&self, change: &RuleDiff) -> Result<(), Refusal> {
         match change {
-            RuleDiff::ClusterVersion { from, to } => {
-                let has = self.cluster.as_ref().map_or(0, |cluster| cluster.version);
-                match (*from == has, *to) {
-                    (false, _) => Err(invalid("from", format!("the cluster's version is {has}"))),
-                    (true, to) if to > CLUSTER_VERSION => {
-                        Err(Refusal::Version { needs: to, has: CLUSTER_VERSION })
-                    }
-                    // Versions rise by one at a time, because each release is tested only with that step.
-                    (true, to) if to != has + 1 => {
-                        Err(invalid("to", format!("{to} does not follow {has}")))
-                    }
-                    (true, _) => Ok(()),
-                }
-            }
+            RuleDiff::ClusterVersion { .. } => Ok(()),
             RuleDiff::Restore { backup, .. } => match &self.restored {
                 Some(restored)
                     if restored.backup == *backup
@@ -397,7 +378,7 @@ impl Machine {
                 {
                     Ok(())
                 }
-                _ => Err(invalid("backup", "this cluster does not wait for it")),
+                _ => Err(Operation::Restore.refuse(Problem::NoRestoreWaits)),
             },
             RuleDiff::Drain { region, span } => self.may_drain(region, *span),
             RuleDiff::Switchover { scope, to, at } => self.may_schedule(scope, to, *at),
@@ -409,20 +390,6 @@ impl Machine {
             RuleDiff::Members(change) => self.validate_member_change(change),
             RuleDiff::Data(permit) => self.validate_data_permit(permit),
             RuleDiff::Roster(_) => Ok(()), // `roster_after` checks it.
-        }
-    }
-
-    pub(super) fn raise_version(&mut self, context: &mut ApplyContext, version: u32) {
-        let Some(cluster) = &mut self.cluster else { return };
-        let before = std::mem::replace(&mut cluster.version, version);
-        context.mark_record_changed(RecordKey::Cluster);
-        let detail = format!("was {before}");
-        self.append_audit(context, "cluster_version", &version.to_string(), &detail);
-        if before < COMMAND_ENCODING_SINCE && version >= COMMAND_ENCODING_SINCE {
-            for request in self.requests.values_mut() {
-                request.command = LEGACY_COMMAND_HASH;
-                context.mark_record_changed(RecordKey::Request(request.key.clone()));
-            }
         }
     }
 

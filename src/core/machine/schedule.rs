@@ -1,15 +1,17 @@
 //! Scheduled switchovers. Each is kept until it starts, is cancelled or is missed.
 
 use super::{ApplyContext, Machine};
+use crate::model::approvals::Approvals;
 use crate::model::notify::NOTICE_AGE_MAX;
-use crate::model::promotion::Approval;
 use crate::model::record::RecordKey;
-use crate::model::refusal::{Refusal, invalid};
+use crate::model::refusal::Operation;
+use crate::model::refusal::Problem;
+use crate::model::refusal::Refusal;
+use crate::model::rules::VoidCause;
 use crate::model::rules::{self, RuleChange, RuleId};
 use crate::model::schedule::{ATTEMPT_WINDOW, SCHEDULE_AHEAD_MAX, Scheduled};
 use crate::model::scope::{Scope, ScopeId};
 use crate::model::users::{Actor, OperatorId, Role};
-use crate::types::feature::SCHEDULE_OUTCOMES_SINCE;
 use crate::types::region::RegionName;
 use crate::types::time::WallTime;
 use std::collections::BTreeMap;
@@ -27,20 +29,20 @@ impl Machine {
         to: &RegionName,
         at: WallTime,
     ) -> Result<(), Refusal> {
-        let refuse = |why: String| Err(invalid(format!("moving {id} at {at}"), why));
+        let refuse = |why| Err(Operation::Schedule { scope: id.clone(), at }.refuse(why));
         let policy = &self.scope(id)?.policy;
         let home = policy.residency.as_ref().is_none_or(|home| home == to);
         let now = self.clock.now.wall;
         match self.schedule.get(id).filter(|other| other.missed.is_none()) {
-            _ if !home || !policy.members.contains(to) => refuse(format!("{to} may not keep it")),
-            _ if at <= now => refuse(format!("that is over: it is {now}")),
-            _ if at > now + SCHEDULE_AHEAD_MAX => refuse(format!(
-                "that is more than {} ahead",
-                self.format_duration(SCHEDULE_AHEAD_MAX)
-            )),
+            _ if !home || !policy.members.contains(to) => {
+                refuse(Problem::NotAMember { to: to.clone() })
+            }
+            _ if at <= now => refuse(Problem::InThePast { now }),
+            _ if at > now + SCHEDULE_AHEAD_MAX => {
+                refuse(Problem::TooFarAhead { max: SCHEDULE_AHEAD_MAX })
+            }
             Some(other) => {
-                let (to, at, rule) = (&other.to, other.at, other.rule);
-                refuse(format!("it goes to {to} at {at}: cryptorun replication cancel {rule}"))
+                refuse(Problem::Scheduled { to: other.to.clone(), at: other.at, rule: other.rule })
             }
             None => Ok(()),
         }
@@ -75,19 +77,15 @@ impl Machine {
         scope: &Scope,
         to: &RegionName,
         context: &ApplyContext,
-    ) -> Option<(RuleId, OperatorId, BTreeMap<OperatorId, Approval>)> {
+    ) -> Option<(RuleId, OperatorId, Approvals)> {
         let scheduled =
             self.schedule.get(&scope.id).filter(|it| it.is_due(context.at) && it.to == *to);
         if let Some(it) = scheduled {
-            let approvals = rules::inherited_approvals(&it.people, it.rule, context.at);
+            let approvals = it.people.inherited(it.rule, context.at);
             return Some((it.rule, it.by.clone(), approvals));
         }
         let drain = self.covering_drain(scope, to)?;
-        Some((
-            drain.rule,
-            drain.by.clone(),
-            rules::inherited_approvals(&drain.people, drain.rule, context.at),
-        ))
+        Some((drain.rule, drain.by.clone(), drain.people.inherited(drain.rule, context.at)))
     }
 
     /// Removes a scope's scheduled switchover, once it has a promotion or is no longer wanted.
@@ -114,9 +112,7 @@ impl Machine {
         let detail = format!("{scope} stays where it is");
         self.append_audit(context, "cancelled", &rule.to_string(), &detail);
         self.unschedule(context, &scope);
-        if self.has_cluster_version(SCHEDULE_OUTCOMES_SINCE) {
-            self.set_rule_outcome(context, rule, rules::RuleOutcome::Cancelled { by: who.clone() });
-        }
+        self.set_rule_outcome(context, rule, rules::RuleOutcome::Cancelled { by: who.clone() });
         Ok(true)
     }
 
@@ -134,11 +130,9 @@ impl Machine {
                 self.unschedule(context, &it.scope);
                 continue;
             }
-            let detail = format!("{} did not go to {} at {}", it.scope, it.to, it.at);
-            self.append_timed_audit(context, "missed", &it.rule.to_string(), &detail);
-            if self.has_cluster_version(SCHEDULE_OUTCOMES_SINCE) {
-                self.set_rule_outcome(context, it.rule, rules::RuleOutcome::Void { why: detail });
-            }
+            let why = VoidCause::Missed { scope: it.scope.clone(), to: it.to.clone(), at: it.at };
+            self.append_timed_audit(context, "missed", &it.rule.to_string(), &why.raw());
+            self.set_rule_outcome(context, it.rule, rules::RuleOutcome::Void { why });
             context.mark_record_changed(RecordKey::Scheduled(it.scope.clone()));
             self.schedule.insert(it.scope.clone(), Scheduled { missed: Some(now), ..it });
         }

@@ -3,22 +3,20 @@
 use super::actual_loss::may_reveal_loss;
 use super::{ApplyContext, Machine};
 use crate::machine::lease_expiry;
-use crate::model::application::KEPT_UNTIL_NEXT_RUN;
 use crate::model::command::renewal::RenewChanges;
 use crate::model::command::{
     Command, CommandResult, EndSession, Extended, OpenSession, Outcome, Renew, Renewed,
 };
 use crate::model::reconcile::ReconcileResult;
 use crate::model::record::RecordKey;
-use crate::model::refusal::{Refusal, invalid};
+use crate::model::refusal::Operation;
+use crate::model::refusal::Problem;
+use crate::model::refusal::Refusal;
 use crate::model::report::{ScopeReport, WorkerReport};
+use crate::model::scope::KeptUntil;
 use crate::model::scope::{KnownEnd, Mode, Phase, Scope, ScopeId, Withheld};
 use crate::model::session::{Session, SessionKey, Stall, split_worker_name, worker_name};
 use crate::model::users::{Actor, Role};
-use crate::types::feature::{
-    APPLICATIONS_SINCE, ENDED_SESSION_WAITS_SINCE, RELEASE_TIME_SINCE, REPORT_CHANGES_SINCE,
-    SEVERAL_WORKERS_SINCE,
-};
 use crate::types::region::RegionName;
 use crate::types::time::{LogTime, Timing};
 
@@ -37,7 +35,7 @@ impl Machine {
             // the worker would wrongly count the deadlines of an old response from the time of this request.
             return match session.renew_seq == 0 && self.live_session(&open.session).is_some() {
                 true => Ok(Outcome::Renewed(self.renewal_response(&open.session))),
-                false => Err(Refusal::Expired { session: open.session.to_string() }),
+                false => Err(Refusal::Expired { session: open.session.clone() }),
             };
         }
         match open.session.application() {
@@ -68,10 +66,7 @@ impl Machine {
         self.refuse_duplicate(context, open)?;
         let siblings: Vec<SessionKey> = self
             .sessions_of(&open.session)
-            // Before cluster version 3, the id alone identifies a worker, in any region.
-            .filter(|session| {
-                session.region == open.region || !self.has_cluster_version(SEVERAL_WORKERS_SINCE)
-            })
+            .filter(|session| session.region == open.region)
             .map(|session| session.key.clone())
             .collect();
         self.bar_sessions(context, siblings);
@@ -79,7 +74,7 @@ impl Machine {
     }
 
     /// Forbids sessions to renew. Their leases stay until they expire.
-    pub(super) fn bar_sessions(&mut self, context: &mut ApplyContext, keys: Vec<SessionKey>) {
+    pub(crate) fn bar_sessions(&mut self, context: &mut ApplyContext, keys: Vec<SessionKey>) {
         for key in keys {
             if let Some(session) = self.sessions.get_mut(&key) {
                 session.barred = true;
@@ -96,11 +91,8 @@ impl Machine {
         if let Some(region) = self.region_of(&renew.session) {
             self.may_hold(service, &scope, region)?;
         }
-        if renew.report.is_of_application(&scope) {
-            return Ok(());
-        }
-        let why = format!("an application may report only its role in {scope}");
-        Err(invalid("report", why))
+        Operation::Renew
+            .require(renew.report.is_of_application(&scope), Problem::ForeignReport { scope })
     }
 
     /// Renews a session and its leases. Each session and scope is looked up as rarely as possible, because lookups
@@ -108,7 +100,7 @@ impl Machine {
     pub(super) fn renew(&mut self, context: &mut ApplyContext, renew: &Renew) -> CommandResult {
         self.require_session_owner(context, &renew.session, None)?;
         self.may_renew_application(renew)?;
-        let name = || renew.session.to_string();
+        let name = || renew.session.clone();
         let timing = self.timing().copied().ok_or(Refusal::NotFounded)?;
         let mut answer = self.empty_renewal_response(&renew.session);
         // Only in a region with several workers can one worker's report change another's directive.
@@ -198,16 +190,13 @@ impl Machine {
         renew: &RenewChanges,
     ) -> CommandResult {
         let full = renew.expand(self.sessions.get(&renew.session));
-        let malformed = || invalid("report", "its changes do not fit the previous one".to_owned());
+        let malformed = || Operation::Renew.refuse(Problem::ChangesDoNotFit);
         self.renew(context, &full.ok_or_else(malformed)?)
     }
 
     /// Returns the shortest command for a renewal.
     pub fn renewal_command(&self, renew: Renew) -> Command {
-        let stored = self
-            .sessions
-            .get(&renew.session)
-            .filter(|_| self.has_cluster_version(REPORT_CHANGES_SINCE));
+        let stored = self.sessions.get(&renew.session);
         stored
             .and_then(|it| RenewChanges::of(&renew, it))
             .map_or(Command::Renew(renew), Command::RenewChanges)
@@ -227,12 +216,11 @@ impl Machine {
         region: Option<&RegionName>,
     ) -> Result<(), Refusal> {
         let own = match context.actor {
-            Actor::Worker(name) if self.has_cluster_version(SEVERAL_WORKERS_SINCE) => {
+            Actor::Worker(name) => {
                 *split_worker_name(name).1 == *session.worker
                     && region.is_none_or(|region| is_actor_in_region(context, region))
             }
-            Actor::Worker(name) => *name == session.worker,
-            Actor::Service(name) if self.has_cluster_version(APPLICATIONS_SINCE) => {
+            Actor::Service(name) => {
                 session
                     .application()
                     .is_some_and(|(_, service)| service == split_worker_name(name).1)
@@ -289,19 +277,16 @@ impl Machine {
     ) -> CommandResult {
         self.require_session_owner(context, &end.session, self.region_of(&end.session))?;
         if !self.sessions.contains_key(&end.session) {
-            return Err(Refusal::NoSession { session: end.session.to_string() });
+            return Err(Refusal::NoSession { session: end.session.clone() });
         }
         let held: Vec<ScopeId> = self.index.scopes_held_by(&end.session).cloned().collect();
         let now = context.now();
         for id in held {
             // An application whose session expired during a stall has not left, but a release would move its scope at once.
-            let may_return =
-                id.is_application() && self.has_cluster_version(ENDED_SESSION_WAITS_SINCE);
-            if self.is_newly_granted(&id, now)
-                && self.has_cluster_version(RELEASE_TIME_SINCE)
-                && !may_return
-            {
-                self.change_scope(context, &id, |scope| scope.kept_until = Some(now));
+            if self.is_newly_granted(&id, now) && !id.is_application() {
+                self.change_scope(context, &id, |scope| {
+                    scope.kept_until = Some(KeptUntil::Time(now))
+                });
             }
             let detail = self.release_lease(context, &id);
             let detail = format!("session ended by its worker: {detail}");
@@ -356,7 +341,7 @@ impl Machine {
     /// Ends a lease that its holder gives back, and returns the holder. A job's scope is then idle until the next run.
     pub(super) fn release_lease(&mut self, context: &mut ApplyContext, id: &ScopeId) -> String {
         if self.scopes.get(id).is_some_and(|scope| self.is_job(scope)) {
-            self.change_scope(context, id, |scope| scope.kept_until = Some(KEPT_UNTIL_NEXT_RUN));
+            self.change_scope(context, id, |scope| scope.kept_until = Some(KeptUntil::NextRun));
         }
         self.end_lease(context, id)
     }
@@ -518,7 +503,6 @@ mod tests {
             let response = world.propose(Actor::Worker(west.clone()), command.clone()).answer;
             assert!(matches!(response, Err(Refusal::NotAllowed { .. })), "{response:?}");
         }
-        // The name may include the region, or lack it if the node does not know about cluster version 3 yet.
         for east in [worker_name(EAST, &id), id] {
             let response = world.propose(Actor::Worker(east), renew.clone()).answer;
             assert!(response.is_ok(), "{response:?}");
@@ -526,12 +510,5 @@ mod tests {
         let response =
             world.propose(Actor::Worker(worker_name(EAST, &session.worker)), release).answer;
         assert!(!matches!(response, Err(Refusal::NotAllowed { .. })), "{response:?}");
-    }
-
-    #[test]
-    fn id_alone_identifies_a_worker_before_the_upgrade() {
-        let mut world = World::running_at_version(1, Mode::Approve);
-        let id = world.machine.sink_of(&EAST.into(), &warm()).unwrap().0.key.worker.to_string();
-        assert!(open_session_with_same_id(&mut world, &id).1);
     }
 }

@@ -8,9 +8,13 @@ use super::{ApplyContext, Machine};
 use crate::model::command::signing::Sign;
 use crate::model::command::{Approve, ApproveRules, BreakGlass, CommandResult, ReviewGlass};
 use crate::model::enrollment::Enrollment;
+use crate::model::promotion::TermChange;
 use crate::model::promotion::{Difference, Promotion, State};
 use crate::model::record::RecordKey;
-use crate::model::refusal::{Refusal, invalid};
+use crate::model::refusal::Operation;
+use crate::model::refusal::Problem;
+use crate::model::refusal::Refusal;
+use crate::model::refusal::SignatureFault;
 use crate::model::revocation::RevokedCertificate;
 use crate::model::roster::chain::RosterChain;
 use crate::model::roster::moves::{AUDIT_AUTHORIZED, MoveError, MoveProof};
@@ -22,8 +26,8 @@ use crate::model::statement::{
     Statement,
 };
 use crate::model::users::{Actor, OperatorId, Role};
-use crate::types::feature::AUTHORITY_NOTICES_SINCE;
 use crate::types::region::RegionName;
+use crate::types::ssh::SshError;
 use crate::types::ssh::{PublicKey, Signature};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -72,13 +76,8 @@ impl Machine {
     ) -> Vec<PublicKey> {
         let has_signed =
             self.signed_statement(request).is_some_and(|it| it.signatures.contains_key(user));
-        let may_sign = match request {
-            _ if has_signed && purpose == Purpose::Approve => false,
-            ProposalId::Promotion(id) => self.promotions.get(&id).is_some_and(|it| {
-                self.require_role(user, Role::Approver, &it.scope, Some(&it.to)).is_ok()
-            }),
-            ProposalId::Rule(id) => self.require_rule_approver(user, id).is_ok(),
-        };
+        let may_sign = !(has_signed && purpose == Purpose::Approve)
+            && self.require_approver(user, request).is_ok();
         let keys = self
             .signing_roster(request)
             .filter(|_| may_sign)
@@ -138,21 +137,24 @@ impl Machine {
         sign: &Sign,
         statement: &Statement,
     ) -> Result<OperatorId, Refusal> {
-        let refusal = |why: String| Refusal::BadSignature { request: sign.request, why };
-        let key =
-            sign.signature.verify(&statement.0).map_err(|error| refusal(error.to_string()))?;
+        let refusal = |why| Refusal::BadSignature { request: sign.request, why };
+        let key = sign.signature.verify(&statement.0).map_err(|error| match error {
+            SshError::Mismatch => refusal(SignatureFault::OtherText),
+            error => refusal(SignatureFault::Invalid { error }),
+        })?;
         let owner =
             self.signing_roster(sign.request).and_then(|roster| roster.owner(&key).cloned());
         let owner = owner.ok_or_else(|| {
-            refusal(format!("the key {} is not in the roster", key.fingerprint()))
+            refusal(SignatureFault::UnknownKey { fingerprint: key.fingerprint() })
         })?;
         match sender {
             Actor::Service(_) => Ok(owner),
             Actor::Person(id) if *id == owner => Ok(owner),
-            _ => Err(refusal(format!(
-                "the key {} belongs to {owner}, not to {sender}",
-                key.fingerprint()
-            ))),
+            _ => Err(refusal(SignatureFault::OtherOwner {
+                fingerprint: key.fingerprint(),
+                owner,
+                sender: sender.clone(),
+            })),
         }
     }
 
@@ -232,9 +234,6 @@ impl Machine {
         request: ProposalId,
         users: impl IntoIterator<Item = OperatorId>,
     ) {
-        if !self.has_cluster_version(AUTHORITY_NOTICES_SINCE) {
-            return;
-        }
         let earlier = self.lost_signatures.extract_if(.., |it| it.request == request);
         let users = earlier.flat_map(|it| it.users).chain(users).collect();
         self.lost_signatures.push(LostSignatures { request, users, at: context.at });
@@ -347,7 +346,8 @@ impl Machine {
         }
         let proof = self.proof_from(ProposalId::Rule(rule), scope, to);
         let refusal = |error| {
-            invalid(format!("moving {} to {to} under {rule}", scope.id), format!("{error}"))
+            Operation::MoveUnder { scope: scope.id.clone(), to: to.clone(), rule }
+                .refuse(Problem::Unproven { error })
         };
         proof.check_signers(&self.signing.chain).map_err(refusal)?;
         Ok(proof.signed)
@@ -365,8 +365,8 @@ impl Machine {
             let has = roster.count_signers(signed, |_| true);
             (has < needs).then_some(MoveError::TooFewSigners { has, needs })
         });
-        let now = format!("not: {}", proof.check_signers(&self.signing.chain).err().or(too_few)?);
-        Some(Difference { field: "signing".to_owned(), bound: "sufficient".to_owned(), now })
+        let error = proof.check_signers(&self.signing.chain).err().or(too_few)?;
+        Some(TermChange::Signatures { error }.into())
     }
 
     /// Stores and audits the proof that a request has put a scope into the region to which it is now assigned.

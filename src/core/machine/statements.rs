@@ -4,7 +4,9 @@ use super::{ApplyContext, Machine};
 use crate::model::break_glass::BrokenGlass;
 use crate::model::config::edit::{Edit, format_duration};
 use crate::model::promotion::{Promotion, PromotionId};
-use crate::model::refusal::{Refusal, invalid};
+use crate::model::refusal::Operation;
+use crate::model::refusal::Problem;
+use crate::model::refusal::Refusal;
 use crate::model::roster::change::RosterChange;
 use crate::model::rules::{RuleChange, RuleDiff, RuleId, RuleOutcome};
 use crate::model::statement::{ProposalId, Purpose, SignedStatement, Statement, action};
@@ -19,30 +21,30 @@ impl Machine {
     /// # Errors
     /// The request does not wait for such a signature, or signed approvals are off.
     pub fn statement(&self, request: ProposalId, purpose: Purpose) -> Result<Statement, Refusal> {
-        let refusal = |why: &str| invalid(format!("signing {request}"), why);
+        let refusal = |why| Operation::Sign { request }.refuse(why);
         let stored = || {
             let statement = self.signed_statement(request).map(|signed| signed.statement.clone());
-            statement.ok_or_else(|| refusal("signed approvals are off"))
+            statement.ok_or_else(|| refusal(Problem::SigningOff))
         };
         match (request, purpose) {
             (ProposalId::Rule(id), Purpose::Approve) => {
                 self.waiting_rule(id).and_then(|_| stored())
             }
-            (ProposalId::Rule(_), _) => Err(refusal("only a promotion can break glass")),
+            (ProposalId::Rule(_), _) => Err(refusal(Problem::OnlyPromotions)),
             (ProposalId::Promotion(id), Purpose::Approve) => {
                 self.require_waiting(self.promotion(id)?).and_then(|()| stored())
             }
             (ProposalId::Promotion(id), Purpose::BreakGlass) => {
                 self.require_waiting(self.promotion(id)?)?;
                 if self.roster().is_some_and(|roster| !roster.settings.break_glass) {
-                    return Err(refusal("the roster forbids breaking glass"));
+                    return Err(refusal(Problem::BreakGlassForbidden));
                 }
                 Ok(stored()?.with_action(action::BREAK_GLASS))
             }
             (ProposalId::Promotion(id), Purpose::Review) => {
-                self.roster().ok_or_else(|| refusal("signed approvals are off"))?;
+                self.roster().ok_or_else(|| refusal(Problem::SigningOff))?;
                 let glass = self.unreviewed_break_glass.get(&id);
-                Ok(self.review_statement(glass.ok_or_else(|| refusal("it waits for no review"))?))
+                Ok(self.review_statement(glass.ok_or_else(|| refusal(Problem::NoReviewDue))?))
             }
         }
     }
@@ -93,7 +95,7 @@ impl Machine {
         let statement = match self.rule_statement(rule, &nonce) {
             Ok(statement) => statement,
             Err(refusal) => {
-                return self.end_rule(context, id, RuleOutcome::Void { why: refusal.to_string() });
+                return self.end_rule(context, id, refusal.into());
             }
         };
         let (is_same, needed) =

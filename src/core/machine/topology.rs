@@ -5,9 +5,12 @@
 
 use super::{ApplyContext, Machine};
 use crate::model::config::ClusterConfig;
+use crate::model::promotion::TermChange;
 use crate::model::promotion::{self, Difference};
 use crate::model::record::RecordKey;
-use crate::model::refusal::{Refusal, invalid};
+use crate::model::refusal::Operation;
+use crate::model::refusal::Problem;
+use crate::model::refusal::Refusal;
 use crate::model::report::RegionRecord;
 use crate::model::rules::RuleId;
 use crate::model::scope::{Pause, Phase, Scope, ScopeId, ScopePolicy, Tier};
@@ -29,17 +32,17 @@ impl Machine {
 
     /// Checks that the scopes' current holders fit a new configuration.
     pub(super) fn validate_placement(&self, config: &ClusterConfig) -> Result<(), Refusal> {
-        let refuse = |why: String| Err(invalid("configuration", why));
+        let refuse = |why| Err(Operation::Configure.refuse(why));
         for (id, scope) in &self.scopes {
             let policy = config.scopes.get(id);
             if policy.is_some() && self.is_retiring(id) {
-                return refuse(format!("{id} is still being retired; add it again afterwards"));
+                return refuse(Problem::Retiring { scope: id.clone() });
             }
             if policy.is_some_and(|it| it.members == scope.policy.members) {
                 continue;
             }
             if let Some(promotion) = scope.moving {
-                return refuse(format!("{promotion} is moving {id}; wait until it has ended"));
+                return refuse(Problem::Moving { promotion, scope: id.clone() });
             }
             let region = &scope.assigned;
             let stays = match policy {
@@ -47,9 +50,10 @@ impl Machine {
                 None => config.regions.contains_key(region) || self.can_retire_now(scope),
             };
             if !stays {
-                return refuse(format!(
-                    "{id} is assigned to {region}; first run: cryptorun region failover {region}, or region drain"
-                ));
+                return refuse(Problem::RemovesHolder {
+                    scope: id.clone(),
+                    region: region.clone(),
+                });
             }
         }
         let now = self.clock.now.log;
@@ -60,9 +64,7 @@ impl Machine {
             .filter(is_recent)
             .find(|it| config.scopes.contains_key(&it.id))
         {
-            Some(scope) => {
-                refuse(format!("the last lease of {} may still be live; try again", scope.id))
-            }
+            Some(scope) => refuse(Problem::LeaseMayLive { scope: scope.id.clone() }),
             None => Ok(()),
         }
     }
@@ -113,7 +115,11 @@ impl Machine {
         let due: Vec<ScopeId> =
             self.scopes.values().filter(is_due).map(|it| it.id.clone()).collect();
         for id in due {
-            self.void_promotions(context, |it| it.scope == id, &format!("scopes.{id}"));
+            self.void_promotions(
+                context,
+                |it| it.scope == id,
+                TermChange::ScopeRetired { scope: id.clone() },
+            );
             self.unschedule(context, &id);
             self.change_scope(context, &id, |scope| {
                 (scope.lease, scope.reservation, scope.pause) = (None, None, None);
@@ -183,15 +189,12 @@ impl Machine {
         &mut self,
         context: &mut ApplyContext,
         depends: impl Fn(&promotion::Promotion) -> bool,
-        field: &str,
+        change: TermChange,
     ) {
         let open = self.open_promotions().filter(|it| depends(it));
         for (id, is_granted) in open.map(|it| (it.id, it.is_past_grant())).collect::<Vec<_>>() {
-            let (field, bound, now) =
-                (field.to_owned(), "configured".to_owned(), "removed".to_owned());
-            let void = promotion::PromotionOutcome::Void {
-                differences: vec![Difference { field, bound, now }],
-            };
+            let void =
+                promotion::PromotionOutcome::Void { differences: vec![change.clone().into()] };
             let outcome = if is_granted { promotion::PromotionOutcome::Done } else { void };
             self.end_promotion(context, id, outcome);
         }

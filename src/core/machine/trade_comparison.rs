@@ -2,7 +2,10 @@
 
 use super::{ApplyContext, Machine};
 use crate::model::command::{CommandResult, CompareTrades, Outcome};
-use crate::model::refusal::{Refusal, invalid};
+use crate::model::record::Conflict;
+use crate::model::refusal::Operation;
+use crate::model::refusal::Problem;
+use crate::model::refusal::Refusal;
 use crate::model::scope::{ScopeId, Tier};
 use crate::model::trade_comparison::ComparedTrades;
 
@@ -14,18 +17,16 @@ impl Machine {
     ) -> CommandResult {
         self.require_own_session(context, &compared.session)?;
         let found = &compared.found;
-        if !found.is_within_limits() {
-            let (most, bytes) = (ComparedTrades::NAMED_MAX, ComparedTrades::NAME_BYTES_MAX);
-            let why = format!("has more than {most} entries, or one longer than {bytes} bytes");
-            return Err(invalid("the list of conflicts", why));
-        }
+        let (max, max_bytes) = (ComparedTrades::NAMED_MAX, ComparedTrades::NAME_BYTES_MAX);
+        Operation::Record
+            .require(found.is_within_limits(), Problem::TooManyConflicts { max, max_bytes })?;
         let Some(region) = self.region_of(&compared.session) else {
-            return Err(Refusal::NoSession { session: compared.session.to_string() });
+            return Err(Refusal::NoSession { session: compared.session.clone() });
         };
         let scope = ScopeId::new(Tier::Hot, region.as_str());
         self.append_audit(context, "reconcile", &scope.to_string(), &found.to_string());
         if found.conflicts > 0 && self.scopes.contains_key(&scope) {
-            self.create_review(context, &scope, found.to_string());
+            self.create_review(context, &scope, Conflict::Trades { found: found.clone() });
         }
         Ok(Outcome::Done)
     }

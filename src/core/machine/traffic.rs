@@ -21,6 +21,7 @@ use crate::model::notify::{
     CallKey, Lead, Notice, NoticeEvent, NoticeKey, PendingDelivery, Receipt,
 };
 use crate::model::plan::Step;
+use crate::model::promotion::StepFailure;
 use crate::model::promotion::{Promotion, StepState};
 use crate::model::scope::{Epoch, Scope, ScopeId};
 use crate::types::name::Name;
@@ -148,11 +149,10 @@ pub fn pending_drivers(machine: &Machine, promotion: &Promotion) -> Vec<PendingD
 }
 
 /// Returns the name and the reason of a driver that refuses a promotion.
-pub fn driver_refusal(machine: &Machine, promotion: &Promotion) -> Option<String> {
+pub fn driver_refusal(machine: &Machine, promotion: &Promotion) -> Option<StepFailure> {
     let describe_refusal = |(call, response): (PendingDelivery, Option<&Receipt>)| {
-        let why =
-            response.filter(|receipt| receipt.refused)?.failed.as_deref().unwrap_or("no reason");
-        Some(format!("{} refuses: {why}", call.driver))
+        let why = response.filter(|receipt| receipt.refused)?.failed.clone();
+        Some(StepFailure::DriverRefuses { driver: call.driver, why })
     };
     preflight_responses(machine, promotion).find_map(describe_refusal)
 }

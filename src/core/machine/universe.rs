@@ -10,7 +10,10 @@ use super::{ApplyContext, Machine};
 use crate::model::command::{CommandResult, Outcome, RecordUniverse};
 use crate::model::config::ClusterConfig;
 use crate::model::record::RecordKey;
-use crate::model::refusal::{Refusal, invalid};
+use crate::model::refusal::Needs;
+use crate::model::refusal::Operation;
+use crate::model::refusal::Problem;
+use crate::model::refusal::Refusal;
 use crate::model::scope::{ScopeId, Tier};
 use crate::model::universe::{
     PROBLEM_BYTES_MAX, Universe, UniverseChange, UniverseExit, UniverseFilter,
@@ -36,7 +39,7 @@ impl Machine {
         self.require_own_session(context, session)?;
         let scope = self.scope(&change.scope)?;
         let Some(lease) = self.live_lease(&scope.id).filter(|it| it.holder == *session) else {
-            return Err(wrong_phase(scope, "a lease of the worker that evaluates the rule"));
+            return Err(wrong_phase(scope, Needs::OwnLiveLease));
         };
         if lease.token != change.token {
             return Err(wrong_token(scope, change.token, lease.token));
@@ -56,44 +59,45 @@ impl Machine {
     /// Returns the universe that a change applies to, if the configuration allows the change.
     fn validate_universe_change(&self, change: &UniverseChange) -> Result<&Universe, Refusal> {
         let UniverseChange { scope, venue, revision, entered, left, problem, .. } = change;
-        let refuse = |why: String| Err(invalid("the change of pairs", why));
+        let refuse = |why| Err(Operation::ChangePairs.refuse(why));
         let config = &self.cluster.as_ref().ok_or(Refusal::NotFounded)?.config;
         let universe = self.universes.get(&(scope.clone(), venue.clone()));
         let Some((universe, filter)) = universe.zip(UniverseFilter::of(config, scope, venue))
         else {
-            return refuse(format!("{scope} has no rule for this venue"));
+            return refuse(Problem::NoPairRule { scope: scope.clone() });
         };
         if let Some(warm) = config.universe_source(scope, venue) {
-            return refuse(format!("{scope} has the pairs of {warm}"));
+            return refuse(Problem::SharedPairs { scope: scope.clone(), warm });
         }
         if *revision != universe.revision {
-            return refuse(format!("follows revision {revision}, not {}", universe.revision));
+            return refuse(Problem::Revision { named: *revision, current: universe.revision });
         }
         let is_unfit =
             |text: &String| text.len() > PROBLEM_BYTES_MAX || text.contains(char::is_control);
         if problem.as_ref().is_some_and(is_unfit) {
-            return refuse(format!(
-                "its problem must be one line of at most {PROBLEM_BYTES_MAX} bytes"
-            ));
+            return refuse(Problem::TooLong { max_bytes: PROBLEM_BYTES_MAX });
         }
         let members = universe.members();
         if let Some(symbol) = left.keys().find(|it| !members.contains(*it)) {
-            return refuse(format!("{symbol} is not in {scope}"));
+            return refuse(Problem::PairAbsent { symbol: symbol.clone(), scope: scope.clone() });
         }
         let (count, most) = (members.len() - left.len() + entered.len(), filter.rule.members_max());
         // After `top` is lowered, pairs may leave although too many remain.
         if count > most && !entered.is_empty() {
-            return refuse(format!(
-                "{scope} would have {count} pairs at {venue}; the limit is {most}"
-            ));
+            return refuse(Problem::TooManyPairs {
+                scope: scope.clone(),
+                venue: venue.clone(),
+                count,
+                max: most,
+            });
         }
         match entered.iter().find(|it| members.contains(*it) || !filter.admits(it)) {
             Some(symbol) if members.contains(symbol) => {
-                refuse(format!("{symbol} is already in {scope}"))
+                refuse(Problem::PairPresent { symbol: symbol.clone(), scope: scope.clone() })
             }
-            Some(symbol) => refuse(format!(
-                "{symbol} does not match the approved rule of {scope}, or stays in another scope's region"
-            )),
+            Some(symbol) => {
+                refuse(Problem::PairNotAdmitted { symbol: symbol.clone(), scope: scope.clone() })
+            }
             None => Ok(universe),
         }
     }

@@ -1,4 +1,4 @@
-//! Commands for reports, links, pauses, reviews and the cluster version, and the periodic tick.
+//! Commands for reports, links, pauses, and reviews, and the periodic tick.
 
 use super::{ApplyContext, Machine, REQUEST_RETENTION};
 use crate::machine::{decide, diagnose, lease_expiry};
@@ -8,14 +8,18 @@ use crate::model::command::{
 };
 use crate::model::config::CLUSTER_VERSION;
 use crate::model::decision::{Predicate, PredicateName, Verdict};
+use crate::model::promotion::TermChange;
 use crate::model::promotion::{self, Difference, Promotion, PromotionId, State};
+use crate::model::record::Conflict;
 use crate::model::record::{RecordKey, Review};
-use crate::model::refusal::{Refusal, invalid};
+use crate::model::refusal::Operation;
+use crate::model::refusal::Problem;
+use crate::model::refusal::Refusal;
+use crate::model::refusal::unknown_region;
 use crate::model::report::RegionRecord;
 use crate::model::scope::{Mode, PAUSE_MAX, Pause, Scope, ScopeId};
 use crate::model::session::Session;
 use crate::model::users::{Actor, OperatorId, Role};
-use crate::types::feature::{LIVENESS_SINCE, REVIEW_LIMIT_SINCE};
 use crate::types::region::{Link, RegionName};
 use crate::types::time::{LogTime, Millis};
 
@@ -45,7 +49,7 @@ impl Machine {
         let now = context.now();
         let fresh = self.limits().report_fresh;
         let Some(record) = self.regions.get_mut(&report.region) else {
-            return Err(unknown_region(&report.region.0));
+            return Err(unknown_region(&report.region));
         };
         if record.reported_at.is_none_or(|last| now.since(last) >= fresh) {
             record.troubles.clear(); // Faults may have ended during the gap between reports.
@@ -92,7 +96,7 @@ impl Machine {
     pub(super) fn set_link(&mut self, context: &mut ApplyContext, set: &SetLink) -> CommandResult {
         context.require_controller()?;
         let Some(record) = self.regions.get_mut(&set.region) else {
-            return Err(unknown_region(&set.region.0));
+            return Err(unknown_region(&set.region));
         };
         let before = record.link;
         record.link = set.link;
@@ -117,16 +121,10 @@ impl Machine {
         let owner = context.require_user(Role::Operator)?;
         self.scope(&pause.scope)?;
         self.require_scope_role(&owner, Role::Operator, &pause.scope)?;
-        if pause.reason.trim().is_empty() {
-            return Err(Refusal::ReasonMissing { what: "a pause".to_owned() });
-        }
-        if pause.span == Millis::ZERO || pause.span > PAUSE_MAX {
-            let (span, most) = (self.format_duration(pause.span), self.format_duration(PAUSE_MAX));
-            return Err(invalid(
-                "the pause's length",
-                format!("{span} is not between 1 ms and {most}"),
-            ));
-        }
+        let operation = || Operation::Pause { scope: pause.scope.clone() };
+        operation().require_reason(&pause.reason)?;
+        let is_bounded = pause.span > Millis::ZERO && pause.span <= PAUSE_MAX;
+        operation().require(is_bounded, Problem::Duration { span: pause.span, max: PAUSE_MAX })?;
         let record = Pause {
             owner: owner.to_string(),
             reason: pause.reason.as_str().into(),
@@ -148,9 +146,8 @@ impl Machine {
         let who = context.require_user(Role::Operator)?;
         let scope = self.scope(&unpause.scope)?;
         self.require_scope_role(&who, Role::Operator, &unpause.scope)?;
-        if scope.pause.is_none() {
-            return Err(invalid(unpause.scope.to_string(), "is not paused"));
-        }
+        Operation::Resume { scope: unpause.scope.clone() }
+            .require(scope.pause.is_some(), Problem::NotPaused)?;
         self.change_scope(context, &unpause.scope, |scope| scope.pause = None);
         self.append_audit(context, "resume", &unpause.scope.to_string(), "pause ended by hand");
         Ok(Outcome::Done)
@@ -165,7 +162,7 @@ impl Machine {
             return Err(context.not_allowed(Role::Admin));
         }
         self.scope(&open.scope)?;
-        let id = self.create_review(context, &open.scope, open.what.clone());
+        let id = self.create_review(context, &open.scope, open.what.clone().into());
         self.append_audit(context, "review", &open.scope.to_string(), &open.what);
         Ok(Outcome::Review { id })
     }
@@ -175,7 +172,7 @@ impl Machine {
         &mut self,
         context: &mut ApplyContext,
         scope: &ScopeId,
-        what: String,
+        what: Conflict,
     ) -> u64 {
         let id = self.clock.next_review;
         self.clock.next_review += 1;
@@ -194,11 +191,11 @@ impl Machine {
         id: u64,
     ) -> Result<(OperatorId, &Review), Refusal> {
         let who = context.require_user(Role::Approver)?;
-        let refusal = |why: &str| invalid(format!("review {id}"), why);
-        let review = self.reviews.get(&id).ok_or_else(|| refusal("does not exist"))?;
+        let refusal = |why| Operation::Review { review: id }.refuse(why);
+        let review = self.reviews.get(&id).ok_or_else(|| refusal(Problem::NoReview))?;
         self.require_scope_role(&who, Role::Approver, &review.scope)?;
         match review.decided {
-            Some(_) => Err(refusal("was decided before")),
+            Some(_) => Err(refusal(Problem::Decided)),
             None => Ok((who, review)),
         }
     }
@@ -211,10 +208,8 @@ impl Machine {
     ) -> CommandResult {
         let (who, review) = self.authorize_review(context, claim.review)?;
         if let Some((other, since)) = review.claimed.as_ref().filter(|(other, _)| *other != who) {
-            return Err(invalid(
-                format!("review {}", claim.review),
-                format!("{other} is at it since {}", since.wall),
-            ));
+            let claimed = Problem::Claimed { by: other.clone(), since: since.wall };
+            return Err(Operation::Review { review: claim.review }.refuse(claimed));
         }
         let at = context.at;
         let detail = "somebody looks at it";
@@ -229,9 +224,7 @@ impl Machine {
         decide: &DecideReview,
     ) -> CommandResult {
         let (who, _) = self.authorize_review(context, decide.review)?;
-        if decide.decision.trim().is_empty() {
-            return Err(Refusal::ReasonMissing { what: format!("deciding {}", decide.review) });
-        }
+        Operation::Review { review: decide.review }.require_reason(&decide.decision)?;
         let decided = Some((who, decide.decision.clone(), context.at));
         self.change_review(context, decide.review, |review| review.decided = decided);
         self.append_audit(context, "review_decided", &decide.review.to_string(), &decide.decision);
@@ -248,29 +241,6 @@ impl Machine {
             change(review);
             context.mark_record_changed(RecordKey::Review(id));
         }
-    }
-
-    /// Sets the version of a new cluster that has no sessions and has made no grants. Afterwards, only a rule change
-    /// can raise the version.
-    pub(super) fn set_cluster_version(
-        &mut self,
-        context: &mut ApplyContext,
-        version: u32,
-    ) -> CommandResult {
-        let who = context.require_user(Role::Admin)?;
-        self.require_global_role(&who, Role::Admin)?;
-        let has = self.cluster.as_ref().map_or(0, |cluster| cluster.version);
-        if version > CLUSTER_VERSION || version <= has {
-            return Err(Refusal::Version { needs: version, has });
-        }
-        if !self.sessions.is_empty() || self.scopes.values().any(|s| !s.history.is_empty()) {
-            return Err(invalid(
-                "cluster version",
-                "is raised by people: cryptorun cluster upgrade --finalise",
-            ));
-        }
-        self.raise_version(context, version);
-        Ok(Outcome::Done)
     }
 
     /// Applies the changes that depend only on time, except lease expiry, which runs before every entry.
@@ -319,11 +289,7 @@ impl Machine {
         let scope = self.scopes.get(&promotion.scope)?;
         let bound = promotion.bound.assignment_version;
         if scope.assignment_version != bound {
-            return Some(Difference {
-                field: "assignment_version".to_owned(),
-                bound: bound.to_string(),
-                now: scope.assignment_version.to_string(),
-            });
+            return Some(Difference::moved(bound, scope.assignment_version));
         }
         if let Some(difference) = self.obsolete_approval_need(scope, promotion) {
             return Some(difference);
@@ -333,30 +299,21 @@ impl Machine {
         let is_holder_back =
             |p: &&Predicate| p.name == PredicateName::Primary && p.verdict == Verdict::No;
         let primary = decision.predicates.iter().find(is_holder_back)?;
-        Some(Difference {
-            field: PredicateName::Primary.to_string(),
-            bound: "gone".to_owned(),
-            now: primary.value.clone(),
-        })
+        Some(TermChange::HolderBack { holder: primary.value.clone() }.into())
     }
 
     /// Returns the reason why a waiting request no longer needs approval: the scope's job has run since the request, or
     /// the controller's cooldown or daily budget no longer applies.
     fn obsolete_approval_need(&self, scope: &Scope, promotion: &Promotion) -> Option<Difference> {
-        let difference = |name: PredicateName, bound: &str, now: &str| Difference {
-            field: name.to_string(),
-            bound: bound.to_owned(),
-            now: now.to_owned(),
-        };
         if scope.is_idle() && scope.epoch().is_some_and(|it| it.at.log > promotion.opened.log) {
-            return Some(difference(PredicateName::Primary, "gone", "has run the job"));
+            return Some(TermChange::JobRan.into());
         }
-        if scope.mode != Mode::Auto || !self.has_cluster_version(LIVENESS_SINCE) {
+        if scope.mode != Mode::Auto {
             return None;
         }
         let decision = decide::decide(self, &decide::MoveRequest::of(promotion)).ok()?;
         let cooldown = decision.predicates.iter().find(|it| it.name == PredicateName::Cooldown)?;
-        (cooldown.verdict == Verdict::Yes).then(|| difference(cooldown.name, "in force", "over"))
+        (cooldown.verdict == Verdict::Yes).then(|| TermChange::CooldownOver.into())
     }
 
     /// Removes expired sessions, and old requests, receipts, incidents, statements, invitations, promotions and reviews.
@@ -388,16 +345,11 @@ impl Machine {
             self.promotions.remove(&id);
             context.mark_record_changed(RecordKey::Promotion(id));
         }
-        while self.has_cluster_version(REVIEW_LIMIT_SINCE) && self.reviews.len() > MAX_REVIEWS_KEPT
-        {
+        while self.reviews.len() > MAX_REVIEWS_KEPT {
             let decided = self.reviews.iter().find(|(_, review)| review.decided.is_some());
             let Some((&id, _)) = decided else { break };
             self.reviews.remove(&id);
             context.mark_record_changed(RecordKey::Review(id));
         }
     }
-}
-
-fn unknown_region(name: &str) -> Refusal {
-    invalid(format!("region {name}"), "is not configured")
 }

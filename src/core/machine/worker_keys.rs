@@ -7,6 +7,7 @@ use super::{ApplyContext, Machine};
 use crate::model::command::signing::OfferWorkerKey;
 use crate::model::command::{CommandResult, Outcome};
 use crate::model::record::RecordKey;
+use crate::model::refusal::Problem;
 use crate::model::refusal::Refusal;
 use crate::model::roster::Roster;
 use crate::model::roster::change::{RosterChange, refusal, require};
@@ -14,7 +15,6 @@ use crate::model::rules::{RuleDiff, RuleId};
 use crate::model::session::{Session, split_worker_name, worker_name};
 use crate::model::users::{Actor, Role};
 use crate::model::worker_key::{OFFER_RECORD_INTERVAL, TlsKeyProof, TlsKeyProofs, WorkerKey};
-use crate::types::feature::COMPLETE_ROSTER_SINCE;
 use crate::types::position::Hash;
 use crate::types::ssh::PublicKey;
 use crate::types::text::comma_list;
@@ -39,7 +39,7 @@ impl Machine {
 
     /// Returns the only workers that may take part, or `None` if every worker with a certificate may.
     pub fn listed_workers(&self) -> Option<&BTreeMap<String, PublicKey>> {
-        self.roster().filter(|_| self.has_cluster_version(COMPLETE_ROSTER_SINCE))?.workers()
+        self.roster()?.workers()
     }
 
     /// Returns whether a connection with this TLS key may act as the worker.
@@ -86,7 +86,7 @@ impl Machine {
         let Actor::Worker(worker) = context.actor else {
             return Err(context.not_allowed(Role::Admin));
         };
-        let key = proof.signer(worker).map_err(|error| refusal(error.to_string()))?;
+        let key = proof.signer(worker).map_err(|error| refusal(Problem::Key { error }))?;
         let at = context.at;
         let known = self.worker_keys.iter().position(|it| it.worker == *worker && it.key == key);
         let known = known.map(|index| self.worker_keys.remove(index));
@@ -151,10 +151,8 @@ impl Machine {
     /// Refuses a roster that would shut out a running worker because that worker has offered no key.
     pub(super) fn require_running_workers(&self, next: &Roster) -> Result<(), Refusal> {
         let is_left_out = |name: &String| next.workers().is_some_and(|it| !it.contains_key(name));
-        let left_out = comma_list(self.live_workers().map(name_of).filter(is_left_out));
-        require(left_out.is_empty(), || {
-            format!("these workers have offered no key, so upgrade them first: {left_out}")
-        })
+        let workers: Vec<_> = self.live_workers().map(name_of).filter(is_left_out).collect();
+        require(workers.is_empty(), Problem::KeylessWorkers { workers })
     }
 
     pub(super) fn require_listed_worker(&self, worker: String) -> Result<(), Refusal> {

@@ -6,24 +6,20 @@
 //!
 //! Invariant: an application's session has no effect on any other scope, or on the diagnosis of its region's workers.
 
+use crate::model::checks::bounded;
 use crate::model::checks::{Check, CheckResult};
 use crate::model::decision::Verdict;
 use crate::model::report::{ScopeReport, WorkerReport};
+use crate::model::scope::KeptUntil;
 use crate::model::scope::{Phase, Scope, ScopeId, Tier};
 use crate::model::session::SessionKey;
 use crate::types::name::Name;
 use crate::types::time::LogTime;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Shown instead of an application scope's data age and loss.
 pub const NOT_TRACKED: &str = "not tracked";
-/// The name of the check that reports a failing program.
-pub const PROGRAM_CHECK: &str = "program";
-
-/// The value of `Scope::kept_until` that marks the scope of a job between two runs.
-pub(crate) const KEPT_UNTIL_NEXT_RUN: LogTime = LogTime(u64::MAX);
-/// The key in a report's checks that marks a job. Its verdict is `inconclusive` while the job is due.
-const JOB_KEY: &str = "job";
 /// The prefix of an application's session key. No worker id contains a colon.
 const KEY_PREFIX: &str = "app:";
 
@@ -31,7 +27,9 @@ const KEY_PREFIX: &str = "app:";
 pub type ServiceGrants = BTreeMap<ScopeId, BTreeSet<String>>;
 
 /// The state of a process that runs a program once per period.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum JobState {
     /// No region has been granted the scope in this period.
     Due,
@@ -42,7 +40,7 @@ pub enum JobState {
 impl Scope {
     /// Returns whether this is a job's scope between two runs.
     pub fn is_idle(&self) -> bool {
-        self.phase == Phase::Vacant && self.kept_until == Some(KEPT_UNTIL_NEXT_RUN)
+        self.phase == Phase::Vacant && self.kept_until == Some(KeptUntil::NextRun)
     }
 }
 
@@ -84,31 +82,16 @@ impl WorkerReport {
     }
 }
 
+/// The name under which the API lists a program's failure among the checks.
+pub const PROGRAM_CHECK: &str = "program";
+
 impl ScopeReport {
     /// Records that an application's program has failed. If `keeps_failing` is set, the holder counts as degraded, and
     /// the scope can be moved at once.
     pub fn set_program_failure(&mut self, cause: &str, keeps_failing: bool) {
-        let result = CheckResult::Fail(cause.to_owned());
-        self.set_named_check(PROGRAM_CHECK, &result);
+        self.program_failure = Some(bounded(cause));
         if keeps_failing {
-            self.set_check(Check::Writable, &result);
+            self.set_check(Check::Writable, &CheckResult::Fail(cause.to_owned()));
         }
-    }
-
-    /// Marks this as the report of a job.
-    pub fn set_job(&mut self, state: JobState) {
-        let verdict = if state == JobState::Due { Verdict::Inconclusive } else { Verdict::Yes };
-        self.checks.insert(JOB_KEY.to_owned(), verdict);
-    }
-
-    /// Returns the job's state, unless this is the report of a service or a worker.
-    pub fn job(&self) -> Option<JobState> {
-        let verdict = self.checks.get(JOB_KEY)?;
-        Some(if *verdict == Verdict::Yes { JobState::Granted } else { JobState::Due })
-    }
-
-    /// Returns the recent failure of an application's program.
-    pub fn program_failure(&self) -> Option<String> {
-        self.named_check(PROGRAM_CHECK).map(|result| result.cause().to_owned())
     }
 }

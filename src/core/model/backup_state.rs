@@ -1,12 +1,9 @@
 //! The state of a region's last complete backup of a scope.
-//!
-//! It travels in [`ScopeReport::checks`], because the report is a released format.
 
 use crate::model::report::ScopeReport;
 use crate::types::time::{Millis, WallTime};
 use serde::{Deserialize, Serialize};
 
-const KEY: &str = "backup";
 /// The age at which a daily backup is overdue.
 pub const BACKUP_AGE_MAX: Millis = Millis::days(2);
 
@@ -26,18 +23,5 @@ impl BackupState {
     /// Returns whether the backup is missing, overdue or damaged.
     pub fn needs_attention(&self, now: WallTime) -> bool {
         self.damaged_files > 0 || self.at.is_none_or(|at| now.since(at) > BACKUP_AGE_MAX)
-    }
-}
-
-impl ScopeReport {
-    pub fn set_backup(&mut self, BackupState { at, verified_at, damaged_files }: BackupState) {
-        let [at, verified_at] = [at, verified_at].map(|it| it.unwrap_or_default().0);
-        self.set_numbers(KEY, &[at, verified_at, damaged_files]);
-    }
-
-    pub fn backup(&self) -> Option<BackupState> {
-        let [at, verified_at, damaged_files] = self.numbers(KEY)?;
-        let [at, verified_at] = [at, verified_at].map(|it| (it > 0).then_some(WallTime(it)));
-        Some(BackupState { at, verified_at, damaged_files })
     }
 }

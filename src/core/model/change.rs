@@ -4,11 +4,12 @@
 //! one alternative per predicate that has the fewest changes. Applying all of the changes allows the promotion, and
 //! omitting any one does not (tested in `machine/tests/changes.rs`).
 
+use crate::model::checks::Check;
 use crate::model::promotion::Kind;
-use crate::model::report::COVERS_PREFIX;
 use crate::model::rules::RuleId;
 use crate::model::users::format_missing_approvers;
 use crate::types::region::RegionName;
+use crate::types::text::comma_list;
 use crate::types::time::Millis;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -54,7 +55,9 @@ pub enum Change {
     ChecksPass {
         region: RegionName,
         /// The names of the checks.
-        checks: Vec<String>,
+        checks: Vec<Check>,
+        /// The symbols whose feed the region lacks.
+        symbols: Vec<String>,
     },
     /// The region must finish sending and receiving the records that were queued during a partition.
     Level { region: RegionName },
@@ -93,16 +96,9 @@ impl fmt::Display for Change {
             Self::CatchUp { region, records } => {
                 write!(f, "{region} must receive the {records} records that it lacks")
             }
-            Self::ChecksPass { region, checks } => {
-                let symbols: Vec<&str> =
-                    checks.iter().filter_map(|check| check.strip_prefix(COVERS_PREFIX)).collect();
-                let others: Vec<&str> = checks
-                    .iter()
-                    .map(String::as_str)
-                    .filter(|check| !check.starts_with(COVERS_PREFIX))
-                    .collect();
+            Self::ChecksPass { region, checks: others, symbols } => {
                 if !others.is_empty() {
-                    write!(f, "the check {} must pass in {region}", others.join(", "))?;
+                    write!(f, "the check {} must pass in {region}", comma_list(others))?;
                 }
                 match (symbols.is_empty(), others.is_empty()) {
                     (true, _) => Ok(()),

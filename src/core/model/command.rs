@@ -1,10 +1,8 @@
 //! The commands in the Raft log: a closed set, each applied only if its preconditions hold, and timestamped by the
 //! leader.
 //!
-//! The payload structs are stable formats: [`codec`] writes them with a tag, and golden tests pin their bytes. A
-//! changed payload needs a new struct and a new tag.
+//! The names of the variants and fields are stored in the log, and golden tests pin them.
 
-pub mod codec;
 pub mod renewal;
 pub mod signing;
 
@@ -15,6 +13,9 @@ use crate::model::enrollment::{Invite, Join};
 use crate::model::incident::{CloseIncident, OpenIncident};
 use crate::model::notify::{CallKey, Receipt};
 use crate::model::plan::Step;
+use crate::model::promotion::Reason;
+use crate::model::promotion::StepFailure;
+use crate::model::promotion::StepNote;
 use crate::model::promotion::{Kind, PromotionId};
 use crate::model::record::RequestKey;
 use crate::model::refusal::Refusal;
@@ -27,18 +28,14 @@ use crate::model::trade_comparison::ComparedTrades;
 use crate::model::universe::UniverseChange;
 use crate::model::user_certificate::UserCertificate;
 use crate::model::users::Actor;
-use crate::types::feature::{
-    AUTHORITY_NOTICES_SINCE, COMPLETE_ROSTER_SINCE, DRILLS_SINCE, INCIDENTS_SINCE,
-    REPORT_CHANGES_SINCE, REVOCATIONS_SINCE, SIGNED_APPROVALS_SINCE, UNIVERSE_SINCE,
-};
+use crate::types::codec::put;
 use crate::types::position::{Hash, Position};
 use crate::types::region::{Link, RegionName};
+use crate::types::ssh::PublicKey;
 use crate::types::time::{LogTime, Millis, Stamp};
 use crate::types::token::Token;
 use serde::{Deserialize, Serialize};
-use signing::{
-    DeliverCertificate, InitializeSigned, OfferKey, OfferRoster, OfferWorkerKey, Revoke, Sign,
-};
+use signing::{DeliverCertificate, OfferKey, OfferRoster, OfferWorkerKey, Revoke, Sign};
 
 /// A command in the Raft log, with its metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,12 +52,10 @@ pub struct Entry {
 }
 
 /// An operation on the state machine. `apply` validates each command, and refuses it unless the state allows it.
-///
-/// Before cluster version 3, nodes forward commands as JSON, so the serialized names must match the released program.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// Initializes the cluster, as its first command.
-    Found(Found),
+    Initialize(Initialize),
     /// Opens a session for a worker or an application.
     OpenSession(OpenSession),
     /// Renews a session and its leases.
@@ -103,8 +98,6 @@ pub enum Command {
     OpenReview(OpenReview),
     /// Records a user's decision on a review.
     DecideReview(DecideReview),
-    /// Raises the cluster version.
-    SetClusterVersion(SetClusterVersion),
     /// Advances the state machine's time.
     Tick,
     /// Requests a rule change.
@@ -118,12 +111,10 @@ pub enum Command {
     /// Performs one step of restoring a cluster from a backup.
     Restore(Restore),
     /// Replaces a region's node or changes its addresses.
-    #[serde(rename = "SetSeat", alias = "SetNodeAddress")]
     SetNodeAddress(NodeAddress),
     /// Sets the regions whose nodes are preferred as Raft leader.
     PreferLeader(PreferLeader),
     /// Records that a node was removed from the Raft membership.
-    #[serde(rename = "LeaveSeat", alias = "RemoveNode")]
     RemoveNode(RemoveNode),
     /// Records that a node denied access to a client.
     TurnedAway(TurnedAway),
@@ -141,8 +132,6 @@ pub enum Command {
     ClaimReview(ClaimReview),
     /// Records the result of comparing a region's trades with those of other regions.
     CompareTrades(CompareTrades),
-    /// Initializes the cluster and sets its version in one commit.
-    Initialize(Initialize),
     /// Records that a worker is about to change stored history at a user's request.
     AuditDataAct(AuditDataAct),
     /// Records an incident that pages, or additional scopes that the incident affects.
@@ -151,8 +140,6 @@ pub enum Command {
     CloseIncident(CloseIncident),
     /// Approves, breaks glass or reviews, with a signature.
     Sign(Sign),
-    /// Initializes the cluster, and requests a roster with the sender's key.
-    InitializeSigned(InitializeSigned),
     /// Offers the sender's key for the first roster.
     OfferKey(OfferKey),
     /// Offers the roster entries that a worker has pinned and the cluster lacks.
@@ -178,47 +165,10 @@ pub enum Command {
 }
 
 impl Command {
-    /// Returns the first cluster version that supports this command.
-    pub fn min_cluster_version(&self) -> u32 {
-        match self {
-            Self::PreferLeader(_)
-            | Self::TurnedAway(_)
-            | Self::NotificationResult(_)
-            | Self::RestoreRegion(_)
-            | Self::BreakGlass(_)
-            | Self::ReviewGlass(_)
-            | Self::Reconcile(_)
-            | Self::ClaimReview(_) => 2,
-            Self::CompareTrades(_) => 3,
-            Self::Initialize(_) | Self::AuditDataAct(_) => 4,
-            Self::OpenIncident(_) | Self::CloseIncident(_) => INCIDENTS_SINCE,
-            Self::Sign(_)
-            | Self::InitializeSigned(_)
-            | Self::OfferKey(_)
-            | Self::OfferRoster(_)
-            | Self::Invite(_)
-            | Self::Join(_)
-            | Self::DeliverCertificate(_) => SIGNED_APPROVALS_SINCE,
-            Self::Revoke(_) => REVOCATIONS_SINCE,
-            Self::RecordUniverse(_) => UNIVERSE_SINCE,
-            Self::RecordDrill(_) => DRILLS_SINCE,
-            Self::RenewChanges(_) => REPORT_CHANGES_SINCE,
-            Self::OfferWorkerKey(_) => COMPLETE_ROSTER_SINCE,
-            Self::RecordCertificate(_) => AUTHORITY_NOTICES_SINCE,
-            Self::ProposeRules(request) => match &request.change {
-                rules::RuleDiff::ClusterVersion { .. } | rules::RuleDiff::Restore { .. } => 1,
-                rules::RuleDiff::Drain { .. } | rules::RuleDiff::Switchover { .. } => 2,
-                rules::RuleDiff::Configuration { edits } => {
-                    edits.iter().map(Edit::min_cluster_version).fold(2, u32::max)
-                }
-                rules::RuleDiff::Adopt => 4,
-                rules::RuleDiff::Drill(_) => DRILLS_SINCE,
-                rules::RuleDiff::Roster(change) => change.min_cluster_version(),
-                rules::RuleDiff::Members(_) => SIGNED_APPROVALS_SINCE,
-                rules::RuleDiff::Data(_) => COMPLETE_ROSTER_SINCE,
-            },
-            _ => 1,
-        }
+    /// Returns the hash by which a repeated request is recognized. All commands that cannot be encoded have the same.
+    pub fn hash(&self) -> Hash {
+        let mut bytes = Vec::new();
+        Hash::of(put(&mut bytes, self).map_or(&[], |()| &bytes))
     }
 
     /// Returns the audit subject for a refusal of this command, such as a scope, a promotion, a rule change or
@@ -262,7 +212,7 @@ impl Command {
     /// Returns the command's name for logs.
     pub fn as_str(&self) -> &'static str {
         match self {
-            Self::Found(_) | Self::Initialize(_) | Self::InitializeSigned(_) => "found",
+            Self::Initialize(_) => "found",
             Self::OpenSession(_) => "open_session",
             Self::Renew(_) | Self::RenewChanges(_) => "renew",
             Self::EndSession(_) => "end_session",
@@ -284,7 +234,6 @@ impl Command {
             Self::Unpause(_) => "unpause",
             Self::OpenReview(_) => "open_review",
             Self::DecideReview(_) => "decide_review",
-            Self::SetClusterVersion(_) => "set_cluster_version",
             Self::Tick => "tick",
             Self::ProposeRules(_) => "propose_rules",
             Self::ApproveRules(_) => "approve_rules",
@@ -320,18 +269,12 @@ impl Command {
     }
 }
 
-/// The id and initial configuration of a new cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Found {
-    pub id: ClusterId,
-    pub config: ClusterConfig,
-}
-
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Initialize {
-    pub cluster: Found,
-    /// The highest version that all nodes support.
-    pub version: u32,
+    pub id: ClusterId,
+    pub config: ClusterConfig,
+    /// The signing key of the admin who sends the command, with which the first roster is requested.
+    pub key: Option<PublicKey>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -402,7 +345,7 @@ pub struct RequestPromotion {
     /// The expected current holder. If set, the request is refused when another region holds the scope.
     pub from: Option<RegionName>,
     pub to: RegionName,
-    pub reason: Option<String>,
+    pub reason: Option<Reason>,
     /// The expected plan hash. If set, the request is refused when the current plan differs.
     pub plan: Option<Hash>,
 }
@@ -463,16 +406,14 @@ pub struct StepDone {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Done {
     /// The step succeeded. The text is shown by `replication history`.
-    Note(String),
+    Note(StepNote),
     /// The step had nothing to do, for the given reason.
-    Skipped(String),
+    Skipped(StepNote),
     /// The result of the `drain` step: the position of the holder's last record, which the target and the replica have
     /// reached.
     Barrier(Position),
     /// The result of the `seal` step, in which the sinks start to reject older tokens.
     Sealed {
-        /// The region and end position of each sealed sink.
-        ends: Vec<(RegionName, Position)>,
         /// The regions whose sinks could not be reached.
         unsealed: Vec<RegionName>,
     },
@@ -483,7 +424,7 @@ pub struct StepFailed {
     pub promotion: PromotionId,
     pub step: Step,
     pub attempt: u32,
-    pub why: String,
+    pub why: StepFailure,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -491,7 +432,7 @@ pub struct Rollback {
     pub scope: ScopeId,
     /// The promotion to roll back, or `None` to roll back an unfinished grant inside the assigned region.
     pub promotion: Option<PromotionId>,
-    pub why: String,
+    pub why: StepFailure,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -568,11 +509,6 @@ pub struct Reconcile {
     pub forks: Hash,
     /// The justification, which must not be blank.
     pub reason: String,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SetClusterVersion {
-    pub version: u32,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

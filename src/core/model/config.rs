@@ -2,7 +2,6 @@
 
 mod diff;
 pub mod edit;
-mod encoding;
 pub mod market;
 pub mod redacted;
 pub mod sources;
@@ -14,7 +13,6 @@ use crate::model::application::ServiceGrants;
 use crate::model::notify::{Driver, Notify};
 use crate::model::scope::{ScopeId, ScopePolicy};
 use crate::model::users::{OperatorId, Person};
-use crate::types::feature::{BACKUP_ROLE_SINCE, LIVENESS_SINCE, MARKET_SINCE, RETENTION_SINCE};
 use crate::types::name::Name;
 use crate::types::parse::ParseError;
 use crate::types::region::RegionName;
@@ -108,8 +106,7 @@ impl Default for Limits {
 }
 
 /// The validated contents of `cluster.yaml`.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(remote = "Self")]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClusterConfig {
     /// The configuration version, which every change raises.
@@ -150,21 +147,6 @@ impl ClusterConfig {
         self.notify.drivers.get(name).or_else(|| self.traffic.get(name))
     }
 
-    /// Returns the first cluster version that can store this configuration.
-    pub fn min_cluster_version(&self) -> u32 {
-        let has_applications =
-            !self.services.is_empty() || self.people.values().any(Person::has_app_tier_grant);
-        let version = match self.market.is_empty() && !has_applications {
-            _ if !self.detection.is_empty() => LIVENESS_SINCE,
-            _ if !self.retention.is_empty() => RETENTION_SINCE,
-            _ if self.people.values().any(Person::has_backup_role) => BACKUP_ROLE_SINCE,
-            true => CLUSTER_VERSION_MIN,
-            false => MARKET_SINCE,
-        };
-        let listings = self.market.scopes.values().map(market::Listing::min_cluster_version);
-        listings.fold(version.max(self.notify.min_cluster_version()), u32::max)
-    }
-
     /// Returns the aliases of each region, for [`crate::types::region::resolve`].
     pub fn region_aliases(&self) -> BTreeMap<RegionName, Vec<String>> {
         self.regions.iter().map(|(name, r)| (name.clone(), r.aliases.clone())).collect()
@@ -180,18 +162,18 @@ impl ClusterConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cluster {
     pub id: ClusterId,
-    /// The cluster version, which gates new commands during a rolling upgrade.
+    /// The cluster version of the program that created or converted this state.
     pub version: u32,
     /// The first part of every fencing token. Every restore raises it.
     pub incarnation: u32,
     pub config: ClusterConfig,
+    /// Whether the cluster was created before signed approvals existed, so that their absence is no one's choice.
+    #[serde(default)]
+    pub awaits_roster: bool,
 }
 
-/// The highest `cluster_version` that this program supports.
-pub const CLUSTER_VERSION: u32 = 6;
-
-/// The lowest `cluster_version` that this program supports.
-pub const CLUSTER_VERSION_MIN: u32 = 1;
+/// The version of this program's rules and formats. Programs of different cluster versions refuse each other.
+pub const CLUSTER_VERSION: u32 = 7;
 
 /// The minimum retention of a scope. The event log, from which a tier is refilled, keeps one day of data.
 pub const RETENTION_MIN: Millis = Millis::days(2);

@@ -1,11 +1,14 @@
 //! The result of evaluating a promotion: each predicate, its verdict, and the choice that follows.
 
+mod conditions;
+
+pub use conditions::{Evidence, Observed, Required, Source, Unmet};
+
 use crate::model::change::{Change, ChangeAlternatives};
 use crate::model::loss::Loss;
 use crate::model::plan::Plan;
 use crate::model::promotion::Kind;
 use crate::model::scope::ScopeId;
-use crate::model::wording;
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
 use serde::{Deserialize, Serialize};
@@ -118,11 +121,14 @@ impl fmt::Display for PredicateName {
 pub struct Predicate {
     pub name: PredicateName,
     /// The observed value.
-    pub value: String,
+    pub value: Observed,
     /// The required value.
-    pub threshold: String,
+    pub threshold: Required,
     /// The source of the value.
-    pub source: String,
+    pub source: Source,
+    /// Why the condition blocks the promotion, if the two values alone do not explain it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unmet: Option<Unmet>,
     /// The age of the value.
     pub age: Option<Millis>,
     pub verdict: Verdict,
@@ -140,10 +146,8 @@ impl Predicate {
 
     /// Returns a one-line description for users.
     pub fn summary(&self) -> String {
-        if self.blocks()
-            && let Some(text) = wording::plain_unmet_condition(&self.to_string())
-        {
-            return text;
+        if let Some(unmet) = &self.unmet {
+            return unmet.to_string();
         }
         let subject = match self.name {
             PredicateName::Primary => "current holder",
@@ -156,24 +160,7 @@ impl Predicate {
             PredicateName::People => "approvers",
             other => other.as_str(),
         };
-        format!("{subject}: {} (needs: {})", self.observed(), self.required())
-    }
-
-    /// Returns `value` as users read it.
-    pub fn observed(&self) -> String {
-        wording::plain_condition(self.name, &self.value)
-    }
-
-    /// Returns `threshold` as users read it.
-    pub fn required(&self) -> String {
-        wording::plain_requirement(self.name, &self.threshold)
-    }
-}
-
-/// This text is hashed into the audit chain. Users are shown [`Predicate::summary`] instead.
-impl fmt::Display for Predicate {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} is {}, needs {}", self.name, self.value, self.threshold)
+        format!("{subject}: {} (needs: {})", self.value, self.threshold)
     }
 }
 

@@ -11,7 +11,9 @@
 //!     and its faults page no one.
 //!  3. A scope that a user moves elsewhere during the drain stays where the user moved it.
 
-use crate::model::promotion::{Approval, Promotion};
+use crate::model::approvals::Approvals;
+use crate::model::promotion::Promotion;
+use crate::model::refusal::Problem;
 use crate::model::rules::{self, RuleId};
 use crate::model::scope::{Scope, ScopeId};
 use crate::model::users::OperatorId;
@@ -33,7 +35,7 @@ pub struct Drain {
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub reason: Option<FreeText>,
     /// The approvers. Their approval covers each switchover of the drain.
-    pub people: BTreeMap<OperatorId, Approval>,
+    pub people: Approvals,
     /// The start of the drain.
     pub at: Stamp,
     /// The end of the drain in log time. The drain expires only once both `until_log` and `until_wall` have passed.
@@ -72,7 +74,7 @@ impl Drain {
     /// Returns whether a promotion was requested for this drain: it is preapproved, with exactly this drain's
     /// approvals.
     pub fn is_origin_of(&self, promotion: &Promotion) -> bool {
-        let names = || rules::inherited_approvals(&self.people, self.rule, promotion.opened);
+        let names = || self.people.inherited(self.rule, promotion.opened);
         promotion.is_preapproved() && promotion.approvals == names()
     }
 
@@ -98,7 +100,7 @@ pub struct Move {
     /// The target; absent if the scope stays.
     pub to: Option<RegionName>,
     /// The reason why the scope has no target.
-    pub why: Option<String>,
+    pub why: Option<Problem>,
     /// Whether the scope must stay because no other region may keep it.
     pub stays: bool,
 }

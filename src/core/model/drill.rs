@@ -3,29 +3,29 @@
 //! Each run moves the scope to the target, waits until readers have fresh data, and moves it home. If the target fails
 //! meanwhile, the same approvals cover a failover home, but never an emergency promotion.
 
+use crate::model::approvals::Approvals;
 use crate::model::config::edit::format_duration;
-use crate::model::promotion::{Approval, PromotionId};
+use crate::model::diagnosis::Class;
+use crate::model::plan::Step;
+use crate::model::promotion::PromotionId;
+use crate::model::promotion::PromotionOutcome;
+use crate::model::promotion::StepFailure;
+use crate::model::refusal::Problem;
 use crate::model::rules::RuleId;
 use crate::model::scope::ScopeId;
 use crate::model::slo::Objective;
 use crate::model::users::{Actor, OperatorId};
+use crate::types::fact::facts;
 use crate::types::region::RegionName;
 use crate::types::time::{Millis, Stamp, WallTime};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The first word of the reason of each promotion that a drill requests.
-pub const DRILL_REASON: &str = "drill ";
 /// The window of a drill that states none, unless it recurs more often.
 pub const DEFAULT_WINDOW: Millis = Millis::mins(30);
 pub const WINDOW_MIN: Millis = Millis::secs(10);
 pub const INTERVAL_MAX: Millis = Millis::days(366);
-
-/// Returns whether a request for a promotion comes from a drill.
-pub fn is_drill_request(by: &Actor, reason: Option<&str>) -> bool {
-    *by == Actor::Controller && reason.is_some_and(|it| it.starts_with(DRILL_REASON))
-}
 
 /// The terms of a drill that users approve.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,7 +78,7 @@ pub struct Drill {
     pub rule: RuleId,
     /// The user who made the request.
     pub by: OperatorId,
-    pub people: BTreeMap<OperatorId, Approval>,
+    pub people: Approvals,
     /// The time of the current or the next run.
     pub due: WallTime,
     /// The moves of the current run; empty between runs.
@@ -99,7 +99,7 @@ pub struct DrillMove {
     pub write_pause_ms: Option<u64>,
     /// The time from the request until every reachable copy had data from the new holder that is proven beyond it.
     pub fresh_ms: Option<u64>,
-    pub failure: Option<String>,
+    pub failure: Option<DrillFault>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,6 +111,28 @@ pub enum DrillResult {
     Failed,
 }
 
+facts! {
+    /// The reason why a run was skipped or failed.
+    DrillFault {
+        NotReady => "the cluster was not ready in time";
+        NotAtHome { region: RegionName, home: RegionName } => "the scope is in {region}, not in {home}";
+        Incident { headline: String } => "{headline}";
+        Diagnosed { class: Class } => "{class}";
+        SilentNode { region: RegionName } => "the node in {region} does not respond";
+        OldCopy { region: RegionName } => "the copy in {region} is not fresh";
+        OpenPromotion { promotion: PromotionId } => "{promotion} is open";
+        Blocked { why: Problem } => "{why}";
+        StepFailed { promotion: PromotionId, step: Step, why: StepFailure } => "step {step} of {promotion} failed: {why}";
+        Ended { promotion: PromotionId, outcome: PromotionOutcome } => "{promotion} ended as {}", outcome.as_str();
+        TargetFailed { region: RegionName } => "{region} failed while it held the scope";
+        MovedElsewhere { region: RegionName } => "another promotion moved the scope to {region}";
+        NoFreshData { promotion: PromotionId } => "readers had no fresh data in time after {promotion}";
+        LateReturn => "the scope returned after the end of the window";
+        ReturnRefused => "its return was refused";
+        NotReturned { region: RegionName, why: Box<DrillFault> } => "the scope is still in {region}: {why}";
+    }
+}
+
 /// The result of one run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -118,7 +140,7 @@ pub struct DrillReport {
     pub ended: Stamp,
     pub result: DrillResult,
     /// Why the run was skipped or failed.
-    pub why: Option<String>,
+    pub why: Option<DrillFault>,
     pub moves: Vec<DrillMove>,
     /// The target for each move's `fresh_ms`; absent for an application scope.
     pub fresh_target: Option<Millis>,
@@ -184,6 +206,6 @@ pub enum DrillEvent {
     Fresh(PromotionId),
     Ended {
         result: DrillResult,
-        why: Option<String>,
+        why: Option<DrillFault>,
     },
 }

@@ -1,6 +1,7 @@
 //! The replicated record of an incident that pages. It keeps the incident's start and end the same across leader
 //! changes.
 
+use crate::model::diagnosis::IncidentCause;
 use crate::model::promotion::{Kind, Promotion};
 use crate::model::scope::ScopeId;
 use crate::model::users::Actor;
@@ -27,8 +28,7 @@ pub struct IncidentRecord {
 pub struct OpenIncident {
     /// The affected region, venue or scope.
     pub subject: Name,
-    /// The kind of fault, such as `region_lost` or `node_down`.
-    pub cause: String,
+    pub cause: IncidentCause,
     /// The cause in a few words.
     pub headline: String,
     /// The effect on users.

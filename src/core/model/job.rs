@@ -7,12 +7,10 @@ use crate::types::region::RegionName;
 use crate::types::time::WallTime;
 use serde::{Deserialize, Serialize};
 
-/// The prefix of the key in a report's `checks` that carries a [`JobResult`].
-const KEY_PREFIX: &str = "job result ";
-const SKIPPED: &str = "skipped";
-
 /// The end of a period, as one of the job's processes saw it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum JobResult {
     /// This process ran the job, which ended with this exit code.
     Exited(u8),
@@ -47,23 +45,6 @@ impl JobRun {
             Some(0) => format!("succeeded in {}", self.region),
             Some(code) => format!("failed in {} with exit code {code}", self.region),
             None => "was skipped".to_owned(),
-        }
-    }
-}
-
-impl ScopeReport {
-    pub fn set_job_result(&mut self, result: JobResult) {
-        let key = match result {
-            JobResult::Exited(code) => format!("{KEY_PREFIX}{code}"),
-            JobResult::Skipped => format!("{KEY_PREFIX}{SKIPPED}"),
-        };
-        self.checks.insert(key, Verdict::Yes);
-    }
-
-    pub fn job_result(&self) -> Option<JobResult> {
-        match self.checks.keys().find_map(|key| key.strip_prefix(KEY_PREFIX))? {
-            SKIPPED => Some(JobResult::Skipped),
-            code => code.parse().ok().map(JobResult::Exited),
         }
     }
 }

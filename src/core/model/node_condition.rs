@@ -30,15 +30,6 @@ impl NodeCondition {
     pub fn is_about_disk_speed(self) -> bool {
         matches!(self, Self::DiskHung | Self::DiskSlow)
     }
-
-    /// Returns the nearest condition that programs of cluster version 5 can decode.
-    pub fn for_older_programs(self) -> Option<Self> {
-        match self {
-            Self::Restored | Self::Behind | Self::Wiped => Some(self),
-            Self::Diverged | Self::DiskHung => Some(Self::Behind),
-            Self::DiskSlow => None,
-        }
-    }
 }
 
 impl std::fmt::Display for NodeCondition {

@@ -11,10 +11,8 @@
 //! 2. A later escalation level is notified after its delay, or immediately if delivery to all earlier levels failed.
 //! 3. A notice older than [`NOTICE_AGE_MAX`] is not sent, because a page about the past is of no use.
 
-use crate::model::config::CLUSTER_VERSION_MIN;
 use crate::model::promotion::Kind;
 use crate::model::scope::ScopeId;
-use crate::types::feature::INCIDENTS_SINCE;
 use crate::types::name::Name;
 use crate::types::region::RegionName;
 use crate::types::time::{LogTime, Millis, Stamp, WallTime};
@@ -45,16 +43,10 @@ pub struct Notify {
 impl Notify {
     /// The maximum number of drivers. More would not be useful, and each driver stores a receipt for each notice.
     pub const DRIVERS_MAX: usize = 8;
-
-    /// Returns the first cluster version that can store these settings.
-    pub fn min_cluster_version(&self) -> u32 {
-        let is_new = |it: &Driver| it.way.keeps_alerts() || matches!(it.way, Way::Slack { .. });
-        if self.drivers.values().any(is_new) { INCIDENTS_SINCE } else { CLUSTER_VERSION_MIN }
-    }
 }
 
 /// One escalation level.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct EscalationLevel {
     /// How long after the event this level is notified, if the event still needs action.
@@ -62,14 +54,6 @@ pub struct EscalationLevel {
     /// The drivers to notify.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub ring: Vec<Name>,
-}
-
-/// Prints the type name that earlier releases used, because before cluster version 3 a hash of this `Debug` text is
-/// part of the state.
-impl fmt::Debug for EscalationLevel {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Rung").field("after", &self.after).field("ring", &self.ring).finish()
-    }
 }
 
 /// A notification target. Credentials stay in files on the nodes and never enter the log.

@@ -4,14 +4,21 @@
 //! to the [`BoundFacts`]. With enough approvals the steps run ([`crate::controller::steps`]); the grant is the point of
 //! no return. After `Reserve`, a promotion always ends as `done`, `rolled_back` or `superseded`.
 
+mod causes;
+mod difference;
+
+use crate::model::approvals::Approvals;
+use crate::model::rules::RuleId;
+use crate::types::fact::clauses;
+pub use causes::{CopyState, Missing, Reason, StepFailure, StepNote};
+pub use difference::{Difference, TermChange};
+
 use crate::model::decision::{PredicateName, Verdict};
-use crate::model::drill::is_drill_request;
 use crate::model::loss::Loss;
 use crate::model::plan::{Plan, Step};
 use crate::model::scope::ScopeId;
 use crate::model::session::SessionKey;
 use crate::model::users::{Actor, OperatorId};
-use crate::model::wording::plain;
 use crate::types::parse::ParseError;
 use crate::types::position::{Hash, Position};
 use crate::types::region::RegionName;
@@ -117,59 +124,24 @@ pub struct BoundFacts {
     pub loss_ceiling: Loss,
 }
 
-/// An approved term of a promotion, such as its plan or its maximum loss, that changed after the promotion was
-/// requested.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct Difference {
-    pub field: String,
-    /// The approved value.
-    pub bound: String,
-    /// The current value.
-    pub now: String,
-}
-
 impl BoundFacts {
-    /// Returns the approved terms that differ in `now`. Predicates are compared by verdict, not by value, and a smaller
-    /// loss is not a difference.
+    /// Returns the approved terms that differ in `now`. The target and the kind are fixed, the conditions are checked
+    /// again instead of compared, and a smaller loss is not a difference.
     pub fn differences(&self, now: &Self) -> Vec<Difference> {
-        let mut found = Vec::new();
-        let mut check = |field: &str, bound: String, now: String| {
-            if bound != now {
-                found.push(Difference { field: field.to_owned(), bound, now });
-            }
-        };
-        check(
-            "assignment_version",
-            self.assignment_version.to_string(),
-            now.assignment_version.to_string(),
-        );
-        check("from", self.from.to_string(), now.from.to_string());
-        check("to", self.to.to_string(), now.to.to_string());
-        check("kind", self.kind.to_string(), now.kind.to_string());
-        check("plan", self.plan.short(), now.plan.short());
-        for (name, verdict) in &self.verdicts {
-            let current = now.verdicts.get(name);
-            let text = current.map_or("gone".to_owned(), ToString::to_string);
-            check(name.as_str(), verdict.to_string(), text);
-        }
-        if now.loss_ceiling.exceeds(&self.loss_ceiling) {
-            check("loss", self.loss_ceiling.to_string(), now.loss_ceiling.to_string());
-        }
-        found
+        let has_moved = self.assignment_version != now.assignment_version;
+        let moved =
+            has_moved.then(|| Difference::moved(self.assignment_version, now.assignment_version));
+        let changes = [
+            (self.from != now.from)
+                .then(|| TermChange::Holder { was: self.from.clone(), now: now.from.clone() }),
+            (self.plan != now.plan).then_some(TermChange::Plan { was: self.plan, now: now.plan }),
+            now.loss_ceiling.exceeds(&self.loss_ceiling).then(|| TermChange::Loss {
+                was: self.loss_ceiling.clone(),
+                now: now.loss_ceiling.clone(),
+            }),
+        ];
+        moved.into_iter().chain(changes.into_iter().flatten().map(Difference::from)).collect()
     }
-}
-
-/// One person's approval.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct Approval {
-    pub at: Stamp,
-    /// The reason, if one was given.
-    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
-    pub reason: Option<FreeText>,
-    /// The serial number of the approver's certificate, in hex.
-    pub certificate: Option<String>,
 }
 
 /// The state of a promotion.
@@ -193,7 +165,7 @@ pub enum PromotionOutcome {
     /// The scope moved to the target.
     Done,
     /// Undone before the grant; the old holder resumes or the scope is vacant.
-    RolledBack { why: String },
+    RolledBack { why: StepFailure },
     /// Another promotion replaced this promotion.
     Superseded {
         /// The promotion that replaced this one.
@@ -228,6 +200,33 @@ impl PromotionOutcome {
             Self::Void { .. } => "void",
         }
     }
+
+    /// Returns what ended the promotion.
+    pub fn cause(&self) -> String {
+        match self {
+            Self::Done => "the scope is in the target region".to_owned(),
+            Self::RolledBack { why } => why.raw(),
+            Self::Superseded { by } => format!("by {by}"),
+            Self::Denied { by, why } => format!("by {by}: {why}"),
+            Self::Cancelled { by } => format!("by {by}"),
+            Self::Expired => "it was not approved in time".to_owned(),
+            Self::Void { differences } => clauses(differences.iter().map(|it| &it.change)),
+        }
+    }
+}
+
+impl fmt::Display for PromotionOutcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (name, cause) = (self.as_str(), FreeText::from(self.cause()));
+        match self {
+            Self::Done | Self::Expired => f.pad(name),
+            Self::RolledBack { .. } => write!(f, "rolled back: {cause}"),
+            Self::Void { .. } => write!(f, "{name}: {cause}"),
+            Self::Superseded { .. } | Self::Denied { .. } | Self::Cancelled { .. } => {
+                write!(f, "{name} {cause}")
+            }
+        }
+    }
 }
 
 /// The state of a step.
@@ -242,12 +241,12 @@ pub enum StepState {
     /// Finished.
     Done {
         /// A summary for `replication history`.
-        note: String,
+        note: StepNote,
     },
     /// Skipped because there was nothing to do.
-    Skipped { why: String },
+    Skipped { why: StepNote },
     /// Failed permanently.
-    Failed { why: String },
+    Failed { why: StepFailure },
 }
 
 /// The record of one step.
@@ -288,8 +287,10 @@ pub struct Promotion {
     pub to: RegionName,
     pub requester: Actor,
     /// The requester's reason, if one was given.
-    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
-    pub reason: Option<FreeText>,
+    pub reason: Option<Reason>,
+    /// The drill that requested the promotion.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drill: Option<RuleId>,
     /// The time of the request.
     pub opened: Stamp,
     /// The expiry of the request in log time. The request expires as soon as this time or `expires_wall` has passed.
@@ -305,7 +306,7 @@ pub struct Promotion {
     /// The number of distinct approvers needed.
     pub people_needed: u32,
     /// The approvals. Without signed approvals, a user's own request counts as one.
-    pub approvals: BTreeMap<OperatorId, Approval>,
+    pub approvals: Approvals,
     pub state: State,
     /// The time of the first delivered notification.
     pub rung: Option<Stamp>,
@@ -328,24 +329,10 @@ pub struct Promotion {
     pub ended: Option<Stamp>,
 }
 
-impl Approval {
-    pub fn is_without_reason(&self) -> bool {
-        self.reason.as_ref().is_none_or(|it| it.raw().trim().is_empty())
-    }
-}
-
 impl Promotion {
-    /// Returns the reason as users read it. A user's own words are not changed.
-    pub fn shown_reason(&self) -> Option<FreeText> {
-        let is_generated = self.requester == Actor::Controller && !self.is_preapproved();
-        self.reason
-            .as_ref()
-            .map(|it| if is_generated { plain(it.raw()).into() } else { it.clone() })
-    }
-
     /// Returns the number of approvals still needed.
     pub fn approvals_missing(&self) -> u32 {
-        self.people_needed.saturating_sub(u32::try_from(self.approvals.len()).unwrap_or(u32::MAX))
+        self.people_needed.saturating_sub(self.approvals.count())
     }
 
     /// Returns whether the promotion is waiting or running.
@@ -365,9 +352,8 @@ impl Promotion {
         self.requester == Actor::Controller && self.kind == Kind::Switchover || self.is_of_drill()
     }
 
-    /// Returns whether a drill requested the promotion. Only the reason says so, because this is a released format.
     pub fn is_of_drill(&self) -> bool {
-        is_drill_request(&self.requester, self.reason.as_ref().map(FreeText::raw))
+        self.drill.is_some()
     }
 
     pub fn was_rolled_back(&self) -> bool {
@@ -419,7 +405,7 @@ mod tests {
         let (by, why) = (OperatorId::from("ana"), String::new());
         let all = [
             PromotionOutcome::Done,
-            PromotionOutcome::RolledBack { why: why.clone() },
+            PromotionOutcome::RolledBack { why: why.clone().into() },
             PromotionOutcome::Superseded { by: PromotionId(7) },
             PromotionOutcome::Denied { by: by.clone(), why },
             PromotionOutcome::Cancelled { by: Actor::Person(by) },

@@ -12,6 +12,7 @@ use crate::model::job::JobRun;
 use crate::model::notify::{CallKey, Receipt};
 use crate::model::promotion::{Promotion, PromotionId};
 use crate::model::reconcile::Reconciliation;
+use crate::model::report::Fork;
 use crate::model::report::RegionRecord;
 use crate::model::restore::Restored;
 use crate::model::revocation::RevokedCertificate;
@@ -22,11 +23,14 @@ use crate::model::schedule::Scheduled;
 use crate::model::scope::{Scope, ScopeId};
 use crate::model::session::{Session, SessionKey};
 use crate::model::statement::{LostSignatures, ProposalId, RequestStatement};
+use crate::model::trade_comparison::ComparedTrades;
 use crate::model::universe::Universe;
 use crate::model::user_certificate::RecordedCertificate;
 use crate::model::worker_key::WorkerKey;
+use crate::types::fact::facts;
 use crate::types::name::Name;
 use crate::types::region::RegionName;
+use crate::types::text::comma_list;
 use crate::types::time::Stamp;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -133,11 +137,49 @@ pub enum Record {
     UserCertificates(Vec<RecordedCertificate>),
 }
 
+impl Record {
+    pub fn key(&self) -> RecordKey {
+        match self {
+            Self::Clock(_) => RecordKey::Clock,
+            Self::Cluster(_) => RecordKey::Cluster,
+            Self::Region(it) => RecordKey::Region(it.name.clone()),
+            Self::Session(it) => RecordKey::Session(it.key.clone()),
+            Self::Scope(it) => RecordKey::Scope(it.id.clone()),
+            Self::Promotion(it) => RecordKey::Promotion(it.id),
+            Self::Request(it) => RecordKey::Request(it.key.clone()),
+            Self::Review(it) => RecordKey::Review(it.id),
+            Self::AuditHead(_) => RecordKey::AuditHead,
+            Self::Audit(it) => RecordKey::Audit(it.seq),
+            Self::Rule(it) => RecordKey::Rule(it.id),
+            Self::Restored(_) => RecordKey::Restored,
+            Self::Preference(_) => RecordKey::Preference,
+            Self::Receipt(it) => RecordKey::Receipt(it.call.clone()),
+            Self::Drain(it) => RecordKey::Drain(it.region.clone()),
+            Self::Glass(it) => RecordKey::Glass(it.promotion),
+            Self::Scheduled(it) => RecordKey::Scheduled(it.scope.clone()),
+            Self::Reconciliation(it) => RecordKey::Reconciliation(it.scope.clone()),
+            Self::AuditMarks(_) => RecordKey::AuditMarks,
+            Self::Retired(it) => RecordKey::Retired(it.id.clone()),
+            Self::Incident(it) => RecordKey::Incident(it.opening.subject.clone()),
+            Self::Roster(it) => RecordKey::Roster(it.number),
+            Self::Statement(it) => RecordKey::Statement(it.request),
+            Self::Proof(it) => RecordKey::Proof(it.scope.clone()),
+            Self::Enrollment(_) => RecordKey::Enrollment,
+            Self::Revocations(_) => RecordKey::Revocations,
+            Self::Universe(it) => RecordKey::Universe(it.scope.clone(), it.venue.clone()),
+            Self::Job(it) => RecordKey::Job(it.scope.clone()),
+            Self::Drill(it) => RecordKey::Drill(it.plan.scope.clone()),
+            Self::WorkerKeys(_) => RecordKey::WorkerKeys,
+            Self::LostSignatures(_) => RecordKey::LostSignatures,
+            Self::UserCertificates(_) => RecordKey::UserCertificates,
+        }
+    }
+}
+
 macro_rules! borrowed {
     ($($name:ident($content:ty)),* $(,)?) => {
         /// A record borrowed from the state machine. Most records are only serialized, which needs no copy.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[allow(missing_docs)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
         pub enum RecordRef<'a> {
             $($name(&'a $content),)*
         }
@@ -206,6 +248,18 @@ pub struct Request {
     pub answer: crate::model::command::CommandResult,
 }
 
+facts! {
+    /// The subject of a review. It names no data values.
+    Conflict {
+        Forks { promotion: PromotionId, rows: u64, records: u64, forks: Vec<Fork> } =>
+            "{promotion}: {rows} rows in {records} records did not reach the new holder, and are kept as forks: {}", comma_list(forks);
+        WroteApart { region: RegionName, fork: String } =>
+            "{region} kept writing without a lease; its writes are kept as the fork {fork}";
+        Quarantined { rows: u64 } => "{rows} rows of forks contradict the holder's data";
+        Trades { found: ComparedTrades } => "{found}";
+    }
+}
+
 /// A conflict that needs a user's decision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -213,7 +267,7 @@ pub struct Review {
     pub id: u64,
     pub scope: ScopeId,
     /// A description of the conflict, without data values.
-    pub what: String,
+    pub what: Conflict,
     /// The time at which the review was opened.
     pub at: Stamp,
     /// The user who is working on the review, and the time at which they claimed it.

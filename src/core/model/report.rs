@@ -2,7 +2,15 @@
 //!
 //! Reports contain only observations; [`crate::machine::diagnose`] interprets them.
 
+use crate::model::application::JobState;
+use crate::model::backup_state::BackupState;
+use crate::model::checks::Check;
+use crate::model::checks::CheckResult;
+use crate::model::checks::ValidationProgress;
 use crate::model::decision::Verdict;
+use crate::model::fresh_pairs::FreshPairs;
+use crate::model::job::JobResult;
+use crate::model::newer_history::NewerHistory;
 use crate::model::reconcile::ReconcileResult;
 use crate::model::scope::{ScopeId, SinkRole};
 use crate::types::clock_offset::Offset;
@@ -44,6 +52,7 @@ pub struct WorkerReport {
 
 /// A worker's status report on its copy of one scope.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ScopeReport {
     pub role: SinkRole,
@@ -59,8 +68,7 @@ pub struct ScopeReport {
     pub rows: u64,
     /// The seal time of the last record, by the writer's wall clock.
     pub sealed_at: WallTime,
-    /// The latest time up to which the trades of one of the scope's sources are known to be complete. Below cluster
-    /// version 5, it is the time up to which all input has been processed.
+    /// The latest time up to which the trades of one of the scope's sources are known to be complete.
     pub watermark: WallTime,
     /// `watermark` plus the time by which the holder's next batch is overdue.
     pub input: WallTime,
@@ -70,26 +78,38 @@ pub struct ScopeReport {
     pub barrier: Option<Position>,
     /// The sink's forks: records that a later epoch does not include.
     pub forks: Vec<Fork>,
-    /// The results of the copy's validation checks, by name.
-    pub checks: BTreeMap<String, Verdict>,
+    /// The results of the copy's validation checks.
+    pub results: BTreeMap<Check, CheckResult>,
+    /// The causes of failures that began and ended since the previous report. They are audited, and block nothing.
+    pub past_failures: BTreeMap<Check, String>,
+    /// Absent if the process does not validate on request.
+    pub validation: Option<ValidationProgress>,
+    /// The symbols whose candles the worker could not continue, because it receives no trades for them.
+    pub uncovered_symbols: Vec<String>,
+    /// The cache holds no entry that was read under a lower token. Absent without a cache.
+    pub cache_token: Option<Token>,
+    /// Whether a check keeps failing after a rejoin or a merge of forks. This pages.
+    pub is_escalated: bool,
+    /// Whether the copy can take no part in a move: its disk hangs, or its log is not a prefix of the holder's.
+    pub is_excluded: bool,
+    /// Whether this process has lost a session and kept running, and has not held the scope since.
+    pub has_resumed: bool,
+    /// The fresh pairs of each venue, in a warm scope.
+    pub fresh_pairs: Vec<FreshPairs>,
+    /// Absent if the worker takes no backups.
+    pub backup: Option<BackupState>,
+    pub newer_history: Option<NewerHistory>,
+    /// The recent failure of an application's program.
+    pub program_failure: Option<String>,
+    /// Absent unless the process runs a scheduled job.
+    pub job: Option<JobState>,
+    pub job_result: Option<JobResult>,
     /// The wall-clock time of the first visible write under `token`, if there was one.
     pub first_visible: Option<WallTime>,
     /// The wall-clock time of the last visible write.
     pub last_visible: Option<WallTime>,
     /// The result of the last merge order.
     pub carried: Option<ReconcileResult>,
-}
-
-/// The name prefix of per-symbol checks, such as `covers BTC/USD`. The check is inconclusive while the worker could not
-/// continue the scope's candles for that symbol, and is omitted otherwise.
-pub const COVERS_PREFIX: &str = "covers ";
-
-impl ScopeReport {
-    /// Returns the scope's symbols for which the worker receives no trades.
-    pub fn uncovered_symbols(&self) -> impl Iterator<Item = &str> {
-        let doubted = self.checks.iter().filter(|(_, verdict)| **verdict != Verdict::Yes);
-        doubted.filter_map(|(name, _)| name.strip_prefix(COVERS_PREFIX))
-    }
 }
 
 /// The state of a sink that has been told to reject older tokens.
@@ -125,6 +145,12 @@ impl Fork {
     /// separate chain with its own sequence numbers, and belongs to no epoch.
     pub fn is_isolated(&self) -> bool {
         self.token == Token::NONE
+    }
+}
+
+impl fmt::Display for Fork {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} (records {}–{}, {} rows)", self.name, self.from_seq, self.to_seq, self.rows)
     }
 }
 

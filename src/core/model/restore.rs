@@ -10,6 +10,7 @@
 //!  1. No lease is granted until the restore is approved and the old cluster's leases have expired.
 //!  2. Every token of the restored cluster is above every token of the old cluster that could be observed.
 
+use crate::model::audit::AuditEntry;
 use crate::model::audit::{AuditHead, Mark};
 use crate::model::config::{Cluster, ClusterId};
 use crate::model::record::{Clock, Record};
@@ -42,6 +43,16 @@ pub enum Act {
     },
     /// Creates the cluster after all parts have arrived.
     Finish(Finish),
+    /// Continues an upgraded cluster after all parts of its converted state have arrived. Only a node sends this.
+    Resume {
+        /// The last audit entries, which no node had recorded. They are in this step so that an interrupted attempt leaves
+        /// none of them in an audit log.
+        audit: Vec<AuditEntry>,
+        /// The number of parts that were sent.
+        parts: u32,
+        /// The converted record of an earlier restore, whose place the upload has taken.
+        restored: Option<Box<Restored>>,
+    },
 }
 
 /// The header of a backup.
@@ -89,7 +100,7 @@ pub struct NodeAddress {
 pub struct Restored {
     /// The hash of the backup.
     pub backup: Hash,
-    /// The user who runs the restore.
+    /// The user who runs the restore, or the node that uploads an upgraded cluster's state.
     pub by: OperatorId,
     /// The cluster from which the backup was taken.
     pub from: ClusterId,

@@ -28,7 +28,7 @@ use std::fmt;
 pub const QUORUM_MIN: u32 = 2;
 
 /// One entry of the roster.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Roster {
     /// The entry's number, starting at 1.
@@ -46,21 +46,6 @@ pub struct Roster {
     /// The other users, the services and the workers; absent until the roster is complete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listed: Option<Listed>,
-}
-
-/// Omits `listed` while it is absent, because this text is compared with that of earlier releases.
-impl fmt::Debug for Roster {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { number, previous, quorum, settings, users, suspended, rules, listed } = self;
-        let mut fields = f.debug_struct("Roster");
-        fields.field("number", number).field("previous", previous).field("quorum", quorum);
-        fields.field("settings", settings).field("users", users).field("suspended", suspended);
-        fields.field("rules", rules);
-        if let Some(listed) = listed {
-            fields.field("listed", listed);
-        }
-        fields.finish()
-    }
 }
 
 /// The settings that only the roster holds.

@@ -3,16 +3,19 @@
 //! One user proposes a change, and others approve exactly that change. It is applied in the same log entry as the last
 //! approval. A proposal never changes while it waits, and becomes void if the state that it was based on changes.
 
+use crate::model::approvals::Approvals;
 use crate::model::config::ClusterId;
 use crate::model::config::edit::Edit;
 use crate::model::data_act::DataPermit;
 use crate::model::drill::DrillPlan;
 use crate::model::membership::MemberChange;
-use crate::model::promotion::Approval;
+use crate::model::refusal::Problem;
+use crate::model::refusal::Refusal;
 use crate::model::roster::change::RosterChange;
 use crate::model::scope::ScopeId;
 use crate::model::statement::action;
 use crate::model::users::{Actor, OperatorId, Role};
+use crate::types::fact::facts;
 use crate::types::parse::ParseError;
 use crate::types::position::Hash;
 use crate::types::region::RegionName;
@@ -53,7 +56,7 @@ crate::types::text::text_serde!(RuleId);
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum RuleDiff {
-    /// Finalises an upgrade. Older programs can no longer join.
+    /// Finalised an upgrade under an earlier release. It occurs only in the history, and cannot be requested.
     ClusterVersion { from: u32, to: u32 },
     /// Allows a restored cluster to grant leases.
     Restore {
@@ -192,7 +195,30 @@ pub enum RuleOutcome {
     /// The rule change was not approved in time.
     Expired,
     /// The change no longer fits the cluster's state.
-    Void { why: String },
+    Void { why: VoidCause },
+}
+
+facts! {
+    /// The reason why a rule change is void.
+    VoidCause {
+        Refused { refusal: Box<Refusal> } => "{refusal}";
+        Invalid { why: Problem } => "{why}";
+        RequesterSuspended => "its requester is suspended";
+        Restored => "the cluster was restored from a backup";
+        Missed { scope: ScopeId, to: RegionName, at: WallTime } => "{scope} did not go to {to} at {at}";
+    }
+}
+
+impl From<Refusal> for RuleOutcome {
+    fn from(refusal: Refusal) -> Self {
+        Self::Void { why: VoidCause::Refused { refusal: Box::new(refusal) } }
+    }
+}
+
+impl From<Problem> for RuleOutcome {
+    fn from(why: Problem) -> Self {
+        Self::Void { why: VoidCause::Invalid { why } }
+    }
 }
 
 impl RuleOutcome {
@@ -235,20 +261,9 @@ pub struct RuleChange {
     pub expires: Option<(LogTime, WallTime)>,
     /// The number of distinct approvers needed.
     pub people_needed: u32,
-    pub approvals: BTreeMap<OperatorId, Approval>,
+    pub approvals: Approvals,
     pub state: RuleState,
     pub ended: Option<Stamp>,
-}
-
-/// Returns a rule change's approvals in the form in which they are recorded on a promotion that results from it.
-pub fn inherited_approvals(
-    people: &BTreeMap<OperatorId, Approval>,
-    rule: RuleId,
-    at: Stamp,
-) -> BTreeMap<OperatorId, Approval> {
-    let reason = Some(FreeText::from(format!("agreed to {rule}")));
-    let name = |approval: &Approval| Approval { at, reason: reason.clone(), ..approval.clone() };
-    people.iter().map(|(approver, approval)| (approver.clone(), name(approval))).collect()
 }
 
 impl RuleChange {
@@ -272,7 +287,6 @@ impl RuleChange {
 
     /// Returns the number of approvals still needed.
     pub fn approvals_missing(&self) -> u32 {
-        let have = u32::try_from(self.approvals.len()).unwrap_or(u32::MAX);
-        self.people_needed.saturating_sub(have)
+        self.people_needed.saturating_sub(self.approvals.count())
     }
 }

@@ -4,7 +4,7 @@
 //! any other, with their approvals, and runs only if every condition holds. After [`ATTEMPT_WINDOW`] it counts as
 //! missed: users are notified, and the scope does not move.
 
-use crate::model::promotion::Approval;
+use crate::model::approvals::Approvals;
 use crate::model::rules::RuleId;
 use crate::model::scope::ScopeId;
 use crate::model::users::OperatorId;
@@ -34,7 +34,7 @@ pub struct Scheduled {
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub reason: Option<FreeText>,
     /// The approvals, by user.
-    pub people: BTreeMap<OperatorId, Approval>,
+    pub people: Approvals,
     /// The time at which the attempts were abandoned.
     pub missed: Option<Stamp>,
 }

@@ -386,18 +386,34 @@ pub struct Scope {
     pub pause: Option<Pause>,
     /// The latest times at which the assigned region was granted the lease again without approval, oldest first.
     pub regrants: Vec<LogTime>,
-    /// Set when the holder releases its lease, until the next grant. Before this time, the scope is kept for the
-    /// holder's return and does not count as lost.
-    pub kept_until: Option<LogTime>,
+    /// Set when the holder releases its lease, until the next grant.
+    pub kept_until: Option<KeptUntil>,
     /// The last known end of the last holder's chain, from a committed report.
     pub last_known: Option<KnownEnd>,
     /// For each region, the sequence number of the last record that it is known to have written in isolation
     /// ([`crate::model::report::Fork::is_isolated`]).
     #[serde(default)]
     pub apart: BTreeMap<RegionName, u64>,
-    /// The log index that last changed the workers' desired state for this scope. It is the `rev` of the scope's
-    /// directives.
+    /// Grows with each change of the workers' desired state for this scope. It is the `rev` of the scope's directives.
     pub rev: u64,
+}
+
+/// How long a released scope is kept for its holder's return, and does not count as lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum KeptUntil {
+    Time(LogTime),
+    /// The scope's job is between two runs.
+    NextRun,
+}
+
+impl KeptUntil {
+    pub fn is_after(self, now: LogTime) -> bool {
+        match self {
+            Self::Time(until) => now < until,
+            Self::NextRun => true,
+        }
+    }
 }
 
 /// The maximum number of epochs in a scope's record. Older epochs remain in the audit log.

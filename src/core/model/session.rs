@@ -12,13 +12,13 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-/// Returns a worker's name in the Raft log from cluster version 3 on, such as `us-east-1/w1`. The same id in another
+/// Returns a worker's name in the Raft log, such as `us-east-1/w1`. The same id in another
 /// region is a different worker.
 pub fn worker_name(region: &str, id: &str) -> String {
     format!("{region}/{id}")
 }
 
-/// Splits a worker's name into its region and id. Names written by older programs have no region.
+/// Splits a worker's name into its region and id. The name in a session's key has no region.
 pub fn split_worker_name(name: &str) -> (Option<&str>, &str) {
     match name.split_once('/') {
         Some((region, id)) => (Some(region), id),

@@ -131,16 +131,6 @@ impl Person {
         })
     }
 
-    /// Returns whether a grant is limited to the tier `app`, which older programs cannot read.
-    pub fn has_app_tier_grant(&self) -> bool {
-        self.grants.iter().any(|grant| grant.tier == Some(Tier::App))
-    }
-
-    /// Returns whether a grant has the role `backup`, which older programs cannot read.
-    pub fn has_backup_role(&self) -> bool {
-        self.grants.iter().any(|grant| grant.role == Role::Backup)
-    }
-
     /// Returns whether this user has at least `role` for all tiers and regions.
     pub fn has_global_role(&self, role: Role) -> bool {
         self.grants.iter().any(|grant| {

@@ -1,7 +1,7 @@
-//! The binary encoding of values, which is the same in every program.
+//! The binary encodings of values.
 //!
-//! It is used for the Raft log, for forwarding between nodes, and to recognize a repeated command. The encoding
-//! contains no Rust identifiers.
+//! Records and commands are stored as MessagePack with named fields and variants, so that a type can gain a field.
+//! Hashes, keys, audit entries and the changes of a report use bincode, which is shorter and has fixed positions.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -11,6 +11,8 @@ use bincode::config::{Configuration, Fixint, Limit, LittleEndian, NoLimit};
 /// The maximum number of bytes that the decoder may allocate for one value.
 pub const VALUE_MAX: usize = 15 << 20;
 
+/// Facts contain other facts, so the input decides how deep a decoder recurses.
+const DEPTH_MAX: usize = 64;
 const CONFIG: Configuration<LittleEndian, Fixint, NoLimit> =
     bincode::config::standard().with_little_endian().with_fixed_int_encoding();
 const DECODE_CONFIG: Configuration<LittleEndian, Fixint, Limit<VALUE_MAX>> =
@@ -31,13 +33,6 @@ pub enum ValueCodecError {
     /// Bytes remain after the value.
     #[error("{bytes} bytes after the end")]
     Trailing { bytes: usize },
-    /// The input has a tag that this program does not know.
-    #[error("{what} {tag} is not known to this program; it was written by a newer one")]
-    Newer {
-        /// The kind of value, such as `command`.
-        what: &'static str,
-        tag: u16,
-    },
     /// The value's type cannot be encoded.
     #[error("value does not encode: {why}")]
     Encode {
@@ -54,6 +49,27 @@ pub fn put<T: Serialize>(out: &mut Vec<u8>, value: &T) -> Result<(), ValueCodecE
     bincode::serde::encode_into_std_write(value, out, CONFIG)
         .map(drop)
         .map_err(|error| ValueCodecError::Encode { why: error.to_string() })
+}
+
+/// Works like [`put`], with named fields.
+pub fn put_named<T: Serialize + ?Sized>(
+    out: &mut Vec<u8>,
+    value: &T,
+) -> Result<(), ValueCodecError> {
+    rmp_serde::encode::write_named(out, value)
+        .map_err(|error| ValueCodecError::Encode { why: error.to_string() })
+}
+
+/// Decodes the result of [`put_named`].
+pub fn get_named<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ValueCodecError> {
+    let mut from = rmp_serde::Deserializer::new(bytes);
+    from.set_max_depth(DEPTH_MAX);
+    let value = T::deserialize(&mut from)
+        .map_err(|error| ValueCodecError::Body { why: error.to_string() })?;
+    match from.into_inner().len() {
+        0 => Ok(value),
+        bytes => Err(ValueCodecError::Trailing { bytes }),
+    }
 }
 
 /// Decodes a value.

@@ -26,7 +26,7 @@ pub const TEXT_BYTES_MAX: usize = 8192;
 const RSA_BITS: std::ops::RangeInclusive<u32> = 2048..=8192;
 
 /// The reason why a key or a signature is not accepted. The text is hashed into the audit chain.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum SshError {
     #[error("this is not a public key as in an OpenSSH .pub file")]
     NotAPublicKey,

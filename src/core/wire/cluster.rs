@@ -1,7 +1,7 @@
 //! API types for cluster membership, leadership, versions and node status.
 
 use super::ReadAt;
-use crate::model::config::{CLUSTER_VERSION, CLUSTER_VERSION_MIN, ClusterConfig, ClusterId};
+use crate::model::config::{CLUSTER_VERSION, ClusterConfig, ClusterId};
 use crate::model::node_condition::NodeCondition;
 use crate::types::position::Hash;
 use crate::types::region::RegionName;
@@ -101,14 +101,7 @@ pub struct Versions {
 
 impl Versions {
     /// The cluster versions that this program supports.
-    pub const OWN: Self = Self { min: CLUSTER_VERSION_MIN, max: CLUSTER_VERSION };
-}
-
-impl Default for Versions {
-    /// Returns the versions assumed for a program that reports none.
-    fn default() -> Self {
-        Self { min: 1, max: 1 }
-    }
+    pub const OWN: Self = Self { min: CLUSTER_VERSION, max: CLUSTER_VERSION };
 }
 
 /// `GET /v1/cluster/node`: one node's own status, with or without a quorum.
@@ -143,7 +136,7 @@ pub struct NodeStatus {
     /// The error, while the node's disk refuses writes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub no_space: Option<String>,
-    /// The reason why the node does not count as a voter, if it does not: `restored`, `wiped`, or `behind` for any other.
+    /// The reason why the node does not count as a voter, if it does not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub condition: Option<NodeCondition>,
     /// The node's problem in words, also if it still counts as a voter.

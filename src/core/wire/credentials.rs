@@ -23,7 +23,7 @@ pub struct Credentials {
     pub not_taken: Option<String>,
     /// The peers seen since start, each with its latest certificate.
     pub peers: Vec<Presented>,
-    /// The expiry of the process's certificate, CAs and revocation lists. An older program sends none.
+    /// The expiry of the process's certificate, CAs and revocation lists.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub expiries: Vec<Expiry>,
     /// The certificates that the process refuses, because a list has named them or the cluster has replicated them; at
@@ -80,7 +80,7 @@ pub struct CertificateSeen {
     pub authority: String,
     /// The end of the certificate's validity.
     pub until: WallTime,
-    /// The time from which warnings are given. An older program sends none.
+    /// The time from which warnings are given.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub renew_from: Option<WallTime>,
 }

@@ -5,7 +5,6 @@ use crate::model::audit::Signed;
 use crate::model::config::{Cluster, ClusterId};
 use crate::model::notify::{EscalationLevel, Lead, Notice, NoticeEvent, NoticeKey, Receipt};
 use crate::model::severity::Severity;
-use crate::types::feature::INCIDENTS_SINCE;
 use crate::types::text::one_line;
 use crate::types::time::{Millis, WallTime};
 use serde::{Deserialize, Serialize};
@@ -48,9 +47,8 @@ pub struct NoticeSent {
     /// Whether the notice resolves `alert`.
     #[serde(default)]
     pub resolves: bool,
-    /// `page`, `ticket` or `info`, as in the alerting rules. Absent below cluster version 5.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub severity: Option<Severity>,
+    /// `page`, `ticket` or `info`, as in the alerting rules.
+    pub severity: Severity,
     /// The scope's current writer, to which traffic drivers redirect clients.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leads: Option<Lead>,
@@ -74,7 +72,7 @@ impl NoticeSent {
             alert: notice.alert.to_string(),
             pager_key: notice.pager_key.to_string(),
             resolves: notice.resolves,
-            severity: (cluster.version >= INCIDENTS_SINCE).then_some(severity),
+            severity,
             event: notice.key.event.to_string(),
             subject: notice.key.subject.to_string(),
             scope: notice.scope.as_ref().map(ToString::to_string),

@@ -22,8 +22,6 @@ pub struct RuleRequest {
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum RuleAsked {
-    /// Finalises an upgrade to the next cluster version.
-    ClusterVersion { to: u32 },
     /// Requests approval of a restore again, after an earlier request was denied or cancelled.
     Restore,
     /// Take over the data that workers have from an earlier cluster.

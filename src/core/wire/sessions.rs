@@ -19,6 +19,9 @@ use serde::{Deserialize, Serialize};
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct OpenSessionRequest {
+    /// A worker's cluster version, which must be the node's. An application sends none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_version: Option<u32>,
     /// A random id of this process start, 16 hex digits. The worker's id and region come from its certificate.
     pub boot: String,
     /// The worker's addresses. An application has none.
@@ -41,7 +44,7 @@ pub struct SessionOpened {
     pub limits: Limits,
     /// The desired state.
     pub directives: Vec<Directive>,
-    /// Users and roles. An older node sends none.
+    /// Users and roles.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub people: Option<PeopleTable>,
     /// The scopes and symbols of the worker's region. Sent together with `people`, from cluster version 4 on.
@@ -75,7 +78,7 @@ pub struct RenewAnswer {
     pub wall: WallTime,
     /// Which leases were extended.
     pub renewed: Renewed,
-    /// The log index at which `directives` were computed. An older node sends none.
+    /// The log index at which `directives` were computed.
     #[serde(default)]
     pub directed: Option<u64>,
     /// The desired states. Empty if unchanged since the index that the worker sent.

@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 pub struct Status {
     /// Metadata of the read.
     pub at: ReadAt,
-    /// The causes of the current problems, the most urgent first. An older node sends none.
+    /// The causes of the current problems, the most urgent first.
     #[serde(default)]
     pub incidents: Vec<crate::controller::incident::ActiveIncident>,
     /// The current problems; empty if all is within target.
@@ -170,7 +170,7 @@ pub struct SessionStatus {
     pub barred: bool,
     /// The leases that the session holds.
     pub holds: Vec<Extended>,
-    /// The scopes that the session stores. An older node sends none.
+    /// The scopes that the session stores.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub scopes: Vec<ScopeId>,
 }

@@ -40,8 +40,6 @@ const PAGER_LOG_FILE: &str = "pages.jsonl";
 const MARKER_FILE: &str = "cryptorun-demo";
 /// The default first port of the demo's port block.
 pub const BASE_PORT: u16 = 17_400;
-/// The default of `lab venue --pairs`, and the only number of pairs that the first release can simulate.
-pub const FIRST_RELEASE_PAIR_COUNT: u16 = 2;
 /// The size of a lab's port block.
 pub const PORT_COUNT: u16 = 64;
 /// The offset, within the lab's port block, of the first spare port that is left for additional servers.
@@ -314,9 +312,9 @@ impl Lab {
             if options.whole_market {
                 args.push("--whole-market".into());
             }
-            if options.whole_market || options.pairs != FIRST_RELEASE_PAIR_COUNT {
-                args.extend(["--pairs".into(), options.pairs.to_string()]);
-            }
+
+            args.extend(["--pairs".into(), options.pairs.to_string()]);
+
             if let Some(frames) = &options.frames {
                 args.extend(["--frames".into(), frames.display().to_string()]);
             }

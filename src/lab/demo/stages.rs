@@ -219,9 +219,8 @@ impl<'a> Scenario<'a> {
         const STAGE: &str = "control plane";
         self.lab.start("node").await?;
         self.lab.start("venue").await?;
-        if !self.options.is_old_release {
-            self.lab.start("worker").await?; // Workers start before `cluster init`, as in the manual.
-        }
+
+        self.lab.start("worker").await?; // Workers start before `cluster init`,  as in the manual.
         let started = now();
         let config = self.lab.folder.join("cluster.yaml").display().to_string();
         let init = ["cluster", "init", "--expect", "3", "--config", &config];
@@ -268,9 +267,6 @@ impl<'a> Scenario<'a> {
 
     async fn wait_for_feeds(&mut self) -> Result<(), DemoError> {
         const STAGE: &str = "feeds";
-        if self.options.is_old_release {
-            self.lab.start("worker").await?;
-        }
         let feeds = async |ana: &Operator| -> Result<(Vec<String>, FeedState)> {
             let regions = ana.regions().await?;
             let reports = regions.iter().filter_map(|region| region.report.as_ref());

@@ -65,13 +65,17 @@ pub(crate) fn refused_by_peer(error: &(dyn std::error::Error + 'static)) -> Opti
         AlertDescription::BadCertificate
         | AlertDescription::UnsupportedCertificate
         | AlertDescription::DecryptError => "it cannot use our certificate",
-        AlertDescription::NoApplicationProtocol => "it uses another protocol; check the port",
+        AlertDescription::NoApplicationProtocol => OTHER_PROTOCOL,
         AlertDescription::ProtocolVersion => "it does not support TLS 1.3",
         AlertDescription::HandshakeFailure => "the handshake failed there",
         _ => return None,
     };
     Some(format!("the peer refused us: {reason}"))
 }
+
+/// The name of the protocol between nodes and between workers includes the cluster version.
+const OTHER_PROTOCOL: &str =
+    "it uses another protocol or cluster version; check the port, or finish the upgrade";
 
 impl ClientTls {
     /// Connects to `host:port`, trying each of its addresses, and verifies the server's identity.
@@ -135,7 +139,7 @@ impl ClientTls {
                     }
                     return Ok((stream, Arc::clone(&built.built_from)));
                 }
-                let detail = "it uses another protocol; check the port".to_owned();
+                let detail = OTHER_PROTOCOL.to_owned();
                 return Err(DialError::Handshake { endpoint: named(), detail });
             }
             Err(error) => error,

@@ -5,7 +5,6 @@ use super::text::one_line;
 use cryptorun_core::model::decision::{Choice, Decision, Predicate, PredicateName, Verdict};
 use cryptorun_core::model::promotion::Kind;
 use cryptorun_core::model::users::format_missing_approvers;
-use cryptorun_core::model::wording::plain;
 use cryptorun_core::wire::{Afterwards, DryRun, Explanation, Refusals, SimulatedAsk, Simulation};
 
 fn label(predicate: &Predicate) -> &'static str {
@@ -30,7 +29,7 @@ pub fn predicates(predicates: &[Predicate]) -> String {
             label(p),
             format_predicate_value(p),
             format_predicate_threshold(p),
-            plain(&p.source)
+            p.source
         );
         text.push_str(line.trim_end());
         text.push('\n');
@@ -48,7 +47,7 @@ fn pass_fail_symbol(p: &Predicate) -> char {
 }
 
 pub fn format_predicate_value(p: &Predicate) -> String {
-    let observed = one_line(&p.observed());
+    let observed = p.value.to_string();
     match p.age {
         Some(age) if age.0 >= 1000 => format!("{observed}, {age} old"),
         _ => observed,
@@ -56,9 +55,9 @@ pub fn format_predicate_value(p: &Predicate) -> String {
 }
 
 fn format_predicate_threshold(p: &Predicate) -> String {
-    match p.threshold.is_empty() {
-        true => String::new(),
-        false => format!("needs {}", p.required()),
+    match p.threshold.to_string() {
+        none if none.is_empty() => none,
+        threshold => format!("needs {threshold}"),
     }
 }
 

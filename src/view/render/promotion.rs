@@ -8,9 +8,7 @@ use cryptorun_core::model::notify::Receipt;
 use cryptorun_core::model::promotion::{
     Kind, Promotion, PromotionOutcome, State, StepRecord, StepState,
 };
-use cryptorun_core::model::refusal::explain_void;
 use cryptorun_core::model::users::format_missing_approvers;
-use cryptorun_core::model::wording::plain;
 use cryptorun_core::wire::PromotionStatus;
 
 /// Renders the list of promotions for `replication history`.
@@ -89,7 +87,7 @@ pub fn approve_line(status: &PromotionStatus) -> String {
 }
 
 pub fn reason(p: &Promotion) -> String {
-    p.shown_reason().map_or("none given".to_owned(), |it| it.to_string())
+    p.reason.as_ref().map_or("none given".to_owned(), |it| it.to_string())
 }
 
 pub fn short_state(p: &Promotion) -> String {
@@ -119,21 +117,18 @@ pub fn state(p: &Promotion) -> String {
 fn describe_outcome(p: &Promotion, outcome: &PromotionOutcome) -> String {
     match outcome {
         PromotionOutcome::Done => format!("done{}{}", measurements(p), failed_steps(p)),
-        PromotionOutcome::RolledBack { why } => format!("rolled back: {}", plain(why)),
         PromotionOutcome::Superseded { by } => format!("superseded by {by}"),
         PromotionOutcome::Denied { by, why } => format!("denied by {by}: {}", one_line(why)),
         PromotionOutcome::Cancelled { by } => format!("cancelled by {by}"),
         PromotionOutcome::Expired => "expired: not approved in time".to_owned(),
-        PromotionOutcome::Void { differences } => explain_void(differences),
+        PromotionOutcome::RolledBack { .. } | PromotionOutcome::Void { .. } => outcome.to_string(),
     }
 }
 
 /// Lists the steps that failed after the grant, which does not undo a promotion.
 fn failed_steps(p: &Promotion) -> String {
     let describe = |record: &StepRecord| match &record.state {
-        StepState::Failed { why } => {
-            Some(format!(" · {} failed: {}", record.step, one_line(&plain(why))))
-        }
+        StepState::Failed { why } => Some(format!(" · {} failed: {why}", record.step)),
         _ => None,
     };
     p.steps.iter().filter_map(describe).collect()
@@ -183,10 +178,10 @@ pub fn step(record: &StepRecord) -> String {
     match &record.state {
         StepState::Pending => format!("· {step}"),
         StepState::Started => format!("… {step}{tries}"),
-        StepState::Done { note } if note.is_empty() => format!("✓ {step}{took}{tries}"),
+        StepState::Done { note } if note.raw().is_empty() => format!("✓ {step}{took}{tries}"),
         StepState::Done { note } => format!("✓ {step}{took}{tries}: {note}"),
         StepState::Skipped { why } => format!("– {step}: {why}"),
-        StepState::Failed { why } => format!("✗ {step}{took}{tries}: {}", plain(why)),
+        StepState::Failed { why } => format!("✗ {step}{took}{tries}: {why}"),
     }
 }
 
@@ -209,7 +204,7 @@ pub fn format_approval_terms(status: &PromotionStatus) -> String {
         text.push_str(&super::decision::predicates(&decision.predicates));
     }
     for d in &status.differences {
-        text.push_str(&format!("  changed   {}\n", d.explanation()));
+        text.push_str(&format!("  changed   {}\n", d.change));
     }
     text
 }
@@ -232,7 +227,7 @@ pub fn details(status: &PromotionStatus) -> String {
     let p = &status.promotion;
     let mut text = format_approval_terms(status);
     text.push_str(&format!("  {:<10}{}\n", "evidence", p.evidence.short()));
-    for (who, approval) in &p.approvals {
+    for (who, approval) in p.approvals.iter() {
         let why = approval.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
         text.push_str(&format!("  {:<10}{who} {}{why}\n", "approved", approval.at.wall));
     }

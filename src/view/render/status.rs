@@ -87,8 +87,7 @@ fn health_summary(status: &Status, terminal: &TerminalInfo) -> String {
     }
     let is_all_clear = issues.is_empty();
     let mut todo = status.todo.iter();
-    // `status.todo` can be empty despite problems: it has no step for a missed service level target, and nodes of older
-    // releases send fewer steps.
+    // `status.todo` can be empty despite problems: it has no step for a missed service level target.
     let otherwise = match status.incidents.first() {
         Some(incident) => incident.action.split("; ").next().unwrap_or_default(),
         None if is_healthy(status) => "nothing to do",
@@ -161,7 +160,7 @@ pub fn title(found: &Diagnosis) -> Cell {
 /// Describes when a diagnosed problem began and the observations that support the diagnosis.
 pub fn describe_diagnosis_evidence(found: &Diagnosis, now: WallTime) -> String {
     let mut why = vec![found.lasting.to_string()];
-    why.extend(found.evidence.iter().cloned());
+    why.extend(found.evidence.iter().map(ToString::to_string));
     why.extend(found.doubt.iter().map(|why| format!("needs an operator: {why}")));
     let relay = match &found.class {
         Class::LinkCut { relayed_via: Some(region), .. } => format!(", relayed via {region}"),

@@ -9,12 +9,8 @@ use cryptorun_core::model::roster::{Roster, StandingRule};
 use cryptorun_core::model::statement::{SignedStatement, Statement};
 use cryptorun_core::wire::RosterStatus;
 
-/// Reads the roster. A node that predates signed approvals has none.
 pub async fn fetch_roster(client: &CliClient) -> Result<RosterStatus, Failure> {
-    match client.get("/v1/roster").await {
-        Err(Failure::Refused(problem)) if problem.status == 404 => Ok(RosterStatus::default()),
-        other => other,
-    }
+    client.get("/v1/roster").await
 }
 
 /// The roster's entries, with their links and signatures checked in this process.

@@ -12,7 +12,6 @@ use cryptorun_archive::delta::version::ImportNote;
 use cryptorun_archive::import::batch::format_import_id;
 use cryptorun_archive::import::source::VenueName;
 use cryptorun_archive::interval::Interval;
-use cryptorun_core::types::feature::PRICE_BREAKS_SINCE;
 use cryptorun_core::types::time::WallTime;
 use serde::Deserialize;
 
@@ -40,12 +39,6 @@ pub(super) async fn decide(
     let symbol: Symbol = symbol.parse().map_err(|error| problem(400, "malformed_symbol", error))?;
     if time > api.session.cluster_time() {
         return Err(problem(400, "malformed_time", format!("{time} is in the future")));
-    }
-    if !api.session.has_cluster_version(PRICE_BREAKS_SINCE) {
-        let text = format!(
-            "deciding a price break needs cluster version {PRICE_BREAKS_SINCE}; finish the upgrade with: cryptorun cluster upgrade"
-        );
-        return Err(problem(409, "needs_upgrade", text));
     }
     let (id, venue) = (scope.sink.scope(), venue.to_string());
     ensure_residency(&api, id, &venue, &symbol)?;

@@ -8,7 +8,6 @@ use axum::extract::{Query, State};
 use cryptorun_client::session::control::Answer;
 use cryptorun_core::model::data_act::{DataAct, MARK_LOST, ROLL_BACK};
 use cryptorun_core::model::scope::{ScopeId, Tier};
-use cryptorun_core::types::feature::CHECKS_SINCE;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{ColdTable, LostFile};
 use cryptorun_platform::net::Peer;
@@ -94,11 +93,6 @@ pub(super) async fn audit(
     action: &str,
     detail: String,
 ) -> Result<(), BatchImportError> {
-    // Until the cluster's upgrade is finalized, the control nodes cannot store this audit entry, so only the worker's
-    // log records the action.
-    if api.session.directive(scope).is_some_and(|it| it.cluster_version < CHECKS_SINCE) {
-        return Ok(());
-    }
     let (scope, action, by) = (scope.clone(), action.to_owned(), peer.id.id.clone());
     match api.client.announce(&DataAct { scope, action, by, detail }).await {
         Answer::Done(_) => Ok(()),

@@ -13,7 +13,6 @@ use cryptorun_archive::fetch::{FetchKind, FetchPlan, FetchRequest, FetchState, F
 use cryptorun_archive::import::batch::format_import_id;
 use cryptorun_archive::imports::{ImportKind, ImportPhase};
 use cryptorun_archive::interval::Interval;
-use cryptorun_core::types::feature::UNIVERSE_SINCE;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_platform::net::Peer;
 use serde::Deserialize;
@@ -59,9 +58,6 @@ pub(super) async fn start(
     let request: FetchRequest = serde_json::from_slice(&body).map_err(|error| {
         problem(400, "malformed", format!("the body is not a fetch request: {error}"))
     })?;
-    if !api.session.has_cluster_version(UNIVERSE_SINCE) {
-        return Err(BatchImportError::NeedsUpgrade.into());
-    }
     let id = match request.id.as_ref().or(q.id.as_ref()) {
         Some(id) => checked_id(id.clone())?,
         None => format_import_id(api.platform.random.next_u64()),

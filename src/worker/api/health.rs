@@ -11,7 +11,6 @@ use axum::{Json, Router};
 use cryptorun_core::model::checks::CheckStatus;
 use cryptorun_core::model::scope::{ScopeId, SinkRole, Tier};
 use cryptorun_core::model::users;
-use cryptorun_core::types::feature::HEALTH_ROLE_SINCE;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::types::token::Token;
@@ -40,9 +39,7 @@ pub(super) async fn guard(
     next: Next,
 ) -> Response {
     match api.access.check_role(&peer.id, users::Role::Reader, None) {
-        Err(denied @ Denied::Role { .. }) if api.session.has_cluster_version(HEALTH_ROLE_SINCE) => {
-            ErrorResponse::from(denied).into_response()
-        }
+        Err(denied @ Denied::Role { .. }) => ErrorResponse::from(denied).into_response(),
         _ => next.run(request).await,
     }
 }

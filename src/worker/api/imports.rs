@@ -24,7 +24,6 @@ use cryptorun_archive::responses::ImportProgress;
 use cryptorun_archive::tables::candles::CandleOrigin;
 use cryptorun_core::model::data_act::{IMPORT, REVERT_IMPORT, REVERT_OWN_IMPORT};
 use cryptorun_core::model::scope::{ScopeId, Tier};
-use cryptorun_core::types::feature::{CHECKS_SINCE, COMPLETE_ROSTER_SINCE, UNIVERSE_SINCE};
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{ImportedRows, Problem};
@@ -96,7 +95,6 @@ impl From<BatchImportError> for ErrorResponse {
             BatchImportError::ConflictingTrade { .. } => (409, "other_trade"),
             BatchImportError::ConflictingCandle { .. } => (409, "other_candle"),
             BatchImportError::InvalidCandles(_) => (400, "invalid_candle"),
-            BatchImportError::NeedsUpgrade => (409, "needs_upgrade"),
             BatchImportError::Reverted(_) => (409, "reverted"),
             BatchImportError::Interleaved(_) => (409, "interleaved"),
             BatchImportError::UnknownImport(_) => (404, "no_such_import"),
@@ -137,7 +135,7 @@ pub(super) async fn import(
     let batch = ImportBatch {
         live_from_us: live.iter().map(live_from).collect(),
         groups,
-        note: api.session.has_cluster_version(CHECKS_SINCE).then(|| note.clone()),
+        note: Some(note.clone()),
         is_dry_run: q.dry_run,
         skips_conflicts: q.skip_conflicts,
     };
@@ -219,9 +217,8 @@ pub(super) async fn revert(
     let unit = if has_trades { "trades" } else { "candles" };
     let content = format!("of {:?} by {}, {rows} {unit}", import.name, import.by);
     let detail = audit_detail(&api, handle.sink.scope(), &id, &content);
-    let is_own = import.by == peer.id.id
-        && api.session.cluster_time().since(import.at) < OWN_REVERT_WITHIN
-        && api.session.has_cluster_version(COMPLETE_ROSTER_SINCE);
+    let is_own =
+        import.by == peer.id.id && api.session.cluster_time().since(import.at) < OWN_REVERT_WITHIN;
     let action = if is_own { REVERT_OWN_IMPORT } else { REVERT_IMPORT };
     let record = async || audit(&api, &peer, handle.sink.scope(), action, detail).await;
     let note = ImportNote { id, by: peer.id.id.clone(), reverts: true, ..ImportNote::default() };
@@ -287,7 +284,7 @@ async fn compare_with_stored<R: FileRows>(
     })
 }
 
-/// Returns the note of a batch's version, with only those fields that the cluster version has.
+/// Returns the note of a batch's version.
 fn batch_note(
     api: &WorkerApi,
     peer: &Peer,
@@ -296,13 +293,12 @@ fn batch_note(
 ) -> ApiResult<ImportNote> {
     let id =
         q.id.clone().unwrap_or_else(|| batch::format_import_id(api.platform.random.next_u64()));
-    let kind = api.session.has_cluster_version(UNIVERSE_SINCE).then_some(kind);
     Ok(ImportNote {
         id: checked_id(id)?,
         by: peer.id.id.clone(),
         name: q.name.chars().filter(|it| !it.is_control()).take(NAME_CHARS_MAX).collect(),
-        kind,
-        phase: (q.will_finish && kind.is_some()).then_some(ImportPhase::Open),
+        kind: Some(kind),
+        phase: q.will_finish.then_some(ImportPhase::Open),
         ..ImportNote::default()
     })
 }

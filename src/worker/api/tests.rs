@@ -98,8 +98,6 @@ async fn data_routes_reject_unknown_users() {
     // Ana is removed from the user table while her certificate is still valid.
     api.session.set_people(user_table(2, &[("ben", None)]));
     assert_eq!(get_text(&api, user("ana"), "/v1/journal").await.0, 403);
-    assert_eq!(get_text(&api, user("eve"), "/metrics").await.0, 200, "below version 5");
-    api.session.direct(vec![Directive { cluster_version: 5, rev: 99, ..directive(None) }]);
     for (who, status) in [("eve", 403), ("ben", 200)] {
         assert_eq!(get_text(&api, user(who), "/metrics").await.0, status);
     }

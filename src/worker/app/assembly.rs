@@ -43,7 +43,6 @@ use cryptorun_client::session::client::{Participant, SessionClient};
 use cryptorun_client::session::control::Caller;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::model::checks::Check;
-use cryptorun_core::model::config::CLUSTER_VERSION_MIN;
 use cryptorun_core::model::roster::pinned::PinnedRoster;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::model::session::worker_name;
@@ -58,8 +57,6 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
 const EVENT_LOG_FOLDER: &str = "queue";
-/// How long a venue's connection may be delayed by an unfinished cluster upgrade before a warning is logged.
-const UPGRADE_WARNING_DELAY: Duration = Duration::from_secs(10);
 /// Before connecting to a venue that has no trades in the event log, the worker waits this long for another region to
 /// report whether the venue has reset its trade ids.
 const PEER_ID_RESET_TIMEOUT: Duration = Duration::from_secs(2);
@@ -492,38 +489,25 @@ fn open_log(
 }
 
 /// Returns the jobs that connect to a venue once it has pairs, and monitor its progress.
-///
-/// Older releases cannot open an event log that contains an unknown venue. A new venue therefore connects only after
-/// the cluster's upgrade is finalized, unless the log already has its trades.
 fn venue_jobs(
     settings: &VenueSettings,
     OpenedVenue { feed, run, .. }: OpenedVenue,
-    WorkerState { log, session, coverage, .. }: &WorkerState,
+    WorkerState { log, coverage, .. }: &WorkerState,
 ) -> impl Iterator<Item = (&'static str, Job)> + use<> {
-    let (venue, session, coverage) = (settings.venue, Arc::clone(session), Arc::clone(coverage));
+    let (venue, coverage) = (settings.venue, Arc::clone(coverage));
     let is_new = log.resume_points(venue).is_empty();
-    let waits = venue.min_cluster_version() > CLUSTER_VERSION_MIN && is_new;
     let mut pairs = feed.pairs.subscribe();
     let connect = job("venue", move |stop| async move {
         let has_pairs = async { pairs.wait_for(|pairs| !pairs.is_empty()).await.is_ok() };
         if stop.run_until_cancelled(has_pairs).await != Some(true) {
             return;
         }
-        let upgraded = async {
-            let upgrade = || session.wait_for_cluster_version(venue.min_cluster_version());
-            if tokio::time::timeout(UPGRADE_WARNING_DELAY, upgrade()).await.is_err() {
-                tracing::warn!(%venue, "venue disabled until the cluster's upgrade is finalized");
-                upgrade().await;
-            }
-        };
         let peer_facts =
             tokio::time::timeout(PEER_ID_RESET_TIMEOUT, coverage.wait_for_venue_facts_from_peer());
         if is_new && stop.run_until_cancelled(peer_facts).await.is_none() {
             return;
         }
-        if !waits || stop.run_until_cancelled(upgraded).await.is_some() {
-            run(stop).await;
-        }
+        run(stop).await;
     });
     let progress = job("progress", move |stop| progress::run(venue.to_string(), feed.report, stop));
     [connect].into_iter().chain(settings.connects.then_some(progress))

@@ -11,7 +11,6 @@ use crate::tiers::residents::Residents;
 use crate::tiers::sources::SourceChanges;
 use cryptorun_core::model::config::market::{Assignment, Listing};
 use cryptorun_core::model::scope::ScopeId;
-use cryptorun_core::types::feature::UNIVERSE_SINCE;
 use cryptorun_platform::disk::Disk;
 use cryptorun_platform::tls::error_chain;
 use serde::{Deserialize, Serialize};
@@ -140,9 +139,6 @@ impl AssignmentFollower {
             }
             let changes = next.changes.entry(id.clone()).or_default();
             changes.record(before, &scope.sources, session.cluster_time());
-            if !session.has_cluster_version(UNIVERSE_SINCE) {
-                changes.added.clear(); // Older releases know no absences, so every gap is repaired.
-            }
         }
         self.settings = self.settings.assigned(Some(&next));
         self.known = Some(next);

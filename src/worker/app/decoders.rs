@@ -46,13 +46,7 @@ fn read_batch(bytes: &[u8]) {
 
 fn read_import(bytes: &[u8]) {
     if let Ok(groups) = import::batch::decode(bytes) {
-        // Only the row layout has a single encoding of each batch.
-        if bytes[0] == import::batch::ROW_LAYOUT {
-            assert_eq!(import::batch::encode_as_rows(&groups), bytes, "two encodings of one batch");
-        }
-        for encode in [import::batch::encode, import::batch::encode_as_rows] {
-            assert_eq!(import::batch::decode(&encode(&groups)).as_ref(), Ok(&groups));
-        }
+        assert_eq!(import::batch::decode(&import::batch::encode(&groups)).as_ref(), Ok(&groups));
     }
 }
 

@@ -11,11 +11,12 @@ use crate::tiers::quality::overdue_after;
 use cryptorun_client::session::client::Reporter;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::model::backup_state::BackupState;
+use cryptorun_core::model::checks::Check;
+use cryptorun_core::model::checks::CheckResult;
 use cryptorun_core::model::decision::Verdict;
 use cryptorun_core::model::fresh_pairs::FreshPairs;
 use cryptorun_core::model::report::{DiskState, FeedState, ScopeReport, WorkerReport};
 use cryptorun_core::model::scope::{ScopeId, Tier};
-use cryptorun_core::types::feature::{CHECKS_SINCE, EXCLUDED_COPIES_SINCE, PROOFS_SINCE};
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_platform::clock::{BootTime, Clock};
 use cryptorun_platform::disk::SpaceWatch;
@@ -109,29 +110,18 @@ impl ReportSources {
     async fn scope_report(&self, handle: &ScopeHandle, now: BootTime) -> ScopeReport {
         let mut report = base_scope_report(handle, now);
         handle.refresh_checks(&self.session, now);
-        // Control nodes of older releases would reject a promotion over any failed check, so report check results only
-        // once the cluster is upgraded.
-        if self.session.has_cluster_version(CHECKS_SINCE) {
-            handle.check_results.add_to_report(&mut report, &self.session);
-        }
-        if handle.sink.scope().tier == Tier::Warm && self.session.has_cluster_version(PROOFS_SINCE)
-        {
+        handle.check_results.add_to_report(&mut report);
+        if handle.sink.scope().tier == Tier::Warm {
             let proofs = handle.sink.view().proofs;
             for (venue, feed) in &self.feeds {
                 let pairs = count_fresh_pairs(&proofs, venue, &feed.report.borrow(), |to| {
                     self.session.age_of(to)
                 });
-                pairs.iter().for_each(|pairs| report.add_fresh_pairs(pairs));
+                report.fresh_pairs.extend(pairs);
             }
         }
-        if let Some(backup) = lock(&self.backups).get(handle.sink.scope())
-            && self.session.has_cluster_version(PROOFS_SINCE)
-        {
-            report.set_backup(*backup);
-        }
-        if handle.is_excluded() && self.session.has_cluster_version(EXCLUDED_COPIES_SINCE) {
-            report.set_excluded();
-        }
+        report.backup = lock(&self.backups).get(handle.sink.scope()).copied();
+        report.is_excluded = handle.is_excluded();
         if let Some(validator) = &handle.validator {
             validator.extend_report(&mut report).await;
         }
@@ -197,7 +187,6 @@ fn base_scope_report(ScopeHandle { sink, status, .. }: &ScopeHandle, now: BootTi
     // watermark also stops when the venues are down.
     let due = status.write_deadline.filter(|(token, _)| *token >= view.highest_token);
     let late = due.map_or(0, |(_, due)| Millis::from(now - due).0);
-    let sound = if view.degraded.is_none() { Verdict::Yes } else { Verdict::No };
     ScopeReport {
         role: status.role,
         rev: status.rev,
@@ -211,12 +200,13 @@ fn base_scope_report(ScopeHandle { sink, status, .. }: &ScopeHandle, now: BootTi
         sealed: view.sealed,
         barrier: status.barrier,
         forks: view.forks,
-        checks: BTreeMap::from([("chain".to_owned(), sound)]),
         first_visible: visible.map(|(first, _)| first),
         // A former lease holder keeps reporting the time of its last write, even after it has become a replica under a
         // newer token.
         last_visible: sink.last_visible(),
         carried: status.last_merge,
+
+        ..ScopeReport::default()
     }
 }
 

@@ -43,8 +43,8 @@ pub struct CandleReader {
     /// The warm scope's log position when the quality of each source was determined. The candles read later are at
     /// least this new.
     pub position: Position,
-    /// Whether the warm scope's records state how far each source's trades are complete. Records of older cluster
-    /// versions do not.
+    /// Whether the warm scope's records state how far each source's trades are complete. Records of releases before
+    /// 0.4.0 do not.
     has_completeness_proofs: bool,
     /// By source, the minutes that the tables lack or have in an older revision; `None` if too many to list.
     revised_minutes: OnceLock<Option<BTreeMap<Source, IdSet>>>,

@@ -102,8 +102,6 @@ impl Access {
                 let is_allowed = user.is_some_and(|user| user.has_role(role, scope, region));
                 if is_allowed { Ok(()) } else { Err(Denied::Role { who, role }) }
             }
-            // Nodes of an older release send no user table, so any user or service with a certificate is allowed.
-            None if self.session.answered_ago().is_some() => Ok(()),
             None => Err(Denied::NoUserTable(self.session.trouble())),
         }
     }
@@ -141,8 +139,6 @@ impl Access {
                         "the cluster keeps it in {assigned}, so its data is not served anywhere"
                     )
                 }
-                // Nodes of an older release send neither a user table nor residencies.
-                None if self.session.people().is_none() => return None,
                 None => format!("the cluster gives it no residency; it is served only in {own}"),
             };
             Some(format!(

@@ -15,7 +15,6 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::model::scope::ScopeId;
-use cryptorun_core::types::feature::EXCLUDED_COPIES_SINCE;
 use cryptorun_core::types::position::Position;
 use cryptorun_platform::clock::Clock;
 use cryptorun_platform::identity::IdentityClass;
@@ -128,9 +127,7 @@ impl DataService {
         // On timeout, respond without records: the requester still learns this sink's position.
         let _ = self.stop.run_until_cancelled(tokio::time::timeout(wait, ready)).await;
         match self.respond_with_records(sink, after).await {
-            Err(SinkError::Chain(ChainError::Diverged { .. }))
-                if self.session.has_cluster_version(EXCLUDED_COPIES_SINCE) =>
-            {
+            Err(SinkError::Chain(ChainError::Diverged { .. })) => {
                 Ok(protocol::encode_response(&SinkHead { differs: true, ..self.head(sink) }, &[]))
             }
             response => Ok(response?),

@@ -22,7 +22,6 @@ use cryptorun_core::controller::directive::{Directive, HandOver, Want};
 use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::model::reconcile::{End as ReconcileEnd, Order, ReconcileResult};
 use cryptorun_core::model::scope::SinkRole;
-use cryptorun_core::types::feature::PROOFS_SINCE;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::types::token::Token;
@@ -386,8 +385,7 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
         let (sealed_at, watermark) =
             (self.context.platform.clock.wall(), pending.watermark.max(self.watermark()));
         let PendingWrite { rows, row_count, proofs, .. } = pending;
-        let proofs = match proofs.filter(|_| self.context.session.has_cluster_version(PROOFS_SINCE))
-        {
+        let proofs = match proofs {
             Some(proofs) => proofs.encode(),
             None => self.context.sink.view().proofs.encode(),
         };

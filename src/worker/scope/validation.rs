@@ -18,7 +18,6 @@ use cryptorun_client::session::state::SessionState;
 use cryptorun_core::model::checks::{Check, CheckResult, ValidationProgress};
 use cryptorun_core::model::report::ScopeReport;
 use cryptorun_core::model::scope::ScopeId;
-use cryptorun_core::types::feature::{PAST_FAILURES_SINCE, STORAGE_CHECKS_SINCE};
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Millis, WallTime};
@@ -152,32 +151,19 @@ impl CheckResults {
         self.state().latest.clone()
     }
 
-    /// Adds the check results to the scope's status report. Includes only the checks that the cluster version supports,
-    /// so that control nodes of different releases draw the same conclusions.
-    pub fn add_to_report(&self, report: &mut ScopeReport, session: &SessionState) {
+    /// Adds the check results to the scope's status report.
+    pub fn add_to_report(&self, report: &mut ScopeReport) {
         self.refresh();
         let mut state = self.state();
         let mut unreported = std::mem::take(&mut state.unreported_failures);
         for (&check, result) in &state.latest {
-            if !session.has_cluster_version(check.min_cluster_version()) {
-                continue;
-            }
             report.set_check(check, result);
-            match unreported.remove(&check).filter(|_| !result.is_failure()) {
-                Some(past) if session.has_cluster_version(PAST_FAILURES_SINCE) => {
-                    report.set_past_failure(check, past.cause());
-                }
-                // Older nodes audit a failure only if a report fails the check.
-                Some(past) => report.set_check(check, &past),
-                None => {}
+            if let Some(past) = unreported.remove(&check).filter(|_| !result.is_failure()) {
+                report.set_past_failure(check, past.cause());
             }
         }
-        if session.has_cluster_version(STORAGE_CHECKS_SINCE)
-            && state.enhanced_alerting.is_some_and(EnhancedAlerting::is_escalated)
-        {
-            report.set_escalated();
-        }
-        state.validation_progress.inspect(|validated| report.set_validation_progress(*validated));
+        report.is_escalated = state.enhanced_alerting.is_some_and(EnhancedAlerting::is_escalated);
+        report.validation = state.validation_progress;
     }
 
     fn set_enhanced_alerting(&self, enhanced: Option<EnhancedAlerting>) {

@@ -71,10 +71,6 @@ pub const SEGMENT_BYTES: u64 = 16 << 20;
 /// more than half of the size limit.
 pub const DEFAULT_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The first cluster version in which each trade is stored with the route by which it arrived (its provenance). Older
-/// binaries cannot read such records, and from this version on none of them needs to open the log.
-pub const PROVENANCE_SINCE: u32 = 3;
-
 /// Interval between attempts to reopen the log on a full disk.
 const FULL_DISK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -140,8 +136,6 @@ struct Inner {
     log: Mutex<SegmentedLog>,
     summary: Arc<Mutex<LogSummary>>,
     segment_starts: Mutex<SegmentStarts>,
-    /// Whether each trade is stored with the route by which it arrived, in a format that older binaries cannot read.
-    stores_provenance: AtomicBool,
     status: Mutex<Status>,
     /// Notified when there are new events to read.
     events_appended: Notify,
@@ -205,7 +199,6 @@ impl EventLog {
             log: Mutex::new(log),
             summary,
             segment_starts: Mutex::new(starts),
-            stores_provenance: AtomicBool::new(false),
             status: Mutex::default(),
             events_appended: Notify::new(),
             space_freed: Notify::new(),
@@ -286,12 +279,6 @@ impl EventLog {
             events.extend(decode_event(record)?);
         }
         Ok((events, next))
-    }
-
-    /// From now on, stores each trade with the route by which it arrived. Call this only once no older binary needs to
-    /// open the log.
-    pub fn enable_provenance(&self) {
-        self.inner.stores_provenance.store(true, Ordering::Relaxed);
     }
 
     /// Returns the highest id of a source's durable trades.
@@ -408,9 +395,8 @@ impl EventLog {
         let log = self.inner.log();
         log.wait_for_capacity().await;
         let mut bytes = 0;
-        let via = self.inner.stores_provenance.load(Ordering::Relaxed);
         for event in batch {
-            let Some(kind) = codec::kind_of(event, via) else { continue };
+            let Some(kind) = codec::kind_of(event) else { continue };
             let write = |to: &mut Vec<u8>| {
                 codec::write_event(event, kind, to);
                 bytes += to.len() as u64;
@@ -549,7 +535,7 @@ pub(crate) fn decode_any(bytes: &[u8]) {
     if let Ok(Some(event)) = codec::read_event(*kind, codec::VERSION, body) {
         let mut again = Vec::new();
         codec::write_event(&event, *kind, &mut again);
-        let found = (codec::kind_of(&event, true), again.as_slice());
+        let found = (codec::kind_of(&event), again.as_slice());
         assert_eq!(found, (Some(*kind), body), "{event:?}");
     }
     if let Ok((consumer, position)) = codec::read_acknowledged(body) {

@@ -46,5 +46,5 @@ pub fn user_table(version: u64, readers: &[(&str, Option<Tier>)]) -> KnownPeople
 
 pub fn directive(residency: Option<&str>) -> Directive {
     let residency = residency.map(RegionName::from);
-    Directive { residency, cluster_version: 3, ..Directive::new(warm(), 1, Want::Idle) }
+    Directive { residency, ..Directive::new(warm(), 1, Want::Idle) }
 }

@@ -161,10 +161,6 @@ impl Prover {
         stored
     }
 
-    pub fn has_cluster_version(&self, version: u32) -> bool {
-        self.session.has_cluster_version(version)
-    }
-
     pub fn proofs(&self) -> Arc<Proofs> {
         Arc::clone(&self.proofs)
     }

@@ -22,7 +22,6 @@ use crate::tiers::coverage::REFILLS_MAX;
 use candles::CandleStoreHandle;
 use cryptorun_client::session::state::ClockState;
 use cryptorun_core::model::slo::Objective;
-use cryptorun_core::types::feature::CHECKS_SINCE;
 use feeder::Feeder;
 use followed_symbols::FollowedSymbols;
 use std::sync::Arc;
@@ -36,12 +35,7 @@ pub(crate) fn assemble(
     let TierContext { settings, id, sources, .. } = *context;
     let (session, scope, region) =
         (Arc::clone(context.session), id.clone(), settings.region.clone());
-    // Record the state of this host's clock in candle rows only if the cluster version supports that. Older releases
-    // cannot decode such a row.
-    let clock = Box::new(move || match session.has_cluster_version(CHECKS_SINCE) {
-        true => session.clock_state(&scope, &region),
-        false => ClockState::Ok,
-    });
+    let clock = Box::new(move || session.clock_state(&scope, &region));
     let (refills, refilled) = mpsc::channel(REFILLS_MAX);
     let (consumer, history) = (context.log.consumer(&id.to_string())?, Arc::clone(context.history));
     let (prover, stored) = (context.prover(), candles.clone());

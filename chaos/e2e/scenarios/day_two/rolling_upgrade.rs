@@ -38,7 +38,7 @@ pub async fn run(arguments: &Arguments) -> Result {
     fs::create_dir_all(&bin)?;
     let program = bin.join("cryptorun");
     install(older, &program)?;
-    let with_older = Arguments { program: program.clone(), is_released: true, ..arguments.clone() };
+    let with_older = Arguments { program: program.clone(), ..arguments.clone() };
     let mut config = LabConfig::default();
     let has_roster = Command::new(older).args(["roster", "--help"]).output()?.status.success();
     if has_roster {

@@ -4,6 +4,7 @@ use super::prometheus::Prometheus;
 use crate::verdict::{check, check_empty, note};
 use crate::world::World;
 use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::fact::clauses;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::Status;
@@ -135,7 +136,7 @@ impl<'a> SoakMonitor<'a> {
 
     fn read_status(&mut self, status: &Status) {
         for found in &status.diagnoses {
-            self.record(|it| &mut it.diagnoses, found.class.to_string(), found.evidence.join("; "));
+            self.record(|it| &mut it.diagnoses, found.class.to_string(), clauses(&found.evidence));
         }
         for scope in &status.scopes {
             let known = self.tokens.insert(scope.scope.clone(), scope.token);

@@ -5,7 +5,7 @@ use super::{TimeShim, World};
 use crate::Arguments;
 use crate::venue::Venue;
 use crate::verdict::{check_empty, check_ok, has_case_failed, note, ok_or_fail};
-use cryptorun_lab::demo::layout::{FIRST_RELEASE_PAIR_COUNT, PORT_COUNT};
+use cryptorun_lab::demo::layout::PORT_COUNT;
 use cryptorun_lab::demo::stages::bring_up;
 use cryptorun_lab::demo::{DemoOptions, Lab};
 use cryptorun_lab::netns::Namespaces;
@@ -97,13 +97,10 @@ fn lab_options(
         application: arguments.bucket.is_some(),
         feed_failover: config.feed_failover,
         all_venues: config.all_venues,
-        signed_approvals: !config.unsigned_approvals && !arguments.is_released,
+        signed_approvals: !config.unsigned_approvals,
         namespaces: config.namespaces.clone(),
         ..DemoOptions::lab(arguments.program.canonicalize().or_else(missing)?, data, base_port)
     };
-    if arguments.is_released {
-        (options.is_old_release, options.pairs) = (true, FIRST_RELEASE_PAIR_COUNT);
-    }
     config.adjust_options.iter().for_each(|change| change(&mut options));
     Ok(options)
 }

@@ -23,7 +23,7 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 
-/// The format of an export without a roster, which earlier releases also read.
+/// The format of an export without a roster.
 pub const FORMAT: u32 = 1;
 /// The format of an export with a roster.
 pub const FORMAT_WITH_ROSTER: u32 = 2;

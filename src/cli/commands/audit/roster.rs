@@ -48,12 +48,10 @@ pub async fn fetch(
     last: u64,
     context: &Context,
 ) -> Result<Option<RosterHistory>, Failure> {
-    let entries = match context.client.get::<RosterStatus>("/v1/roster").await {
-        Ok(status) if !status.entries.is_empty() => status.entries,
-        Ok(_) => return Ok(None),
-        Err(Failure::Refused(problem)) if problem.status == 404 => return Ok(None), // An older node.
-        Err(failure) => return Err(failure),
-    };
+    let entries = cryptorun_view::signing::fetch_roster(&context.client).await?.entries;
+    if entries.is_empty() {
+        return Ok(None);
+    }
     let hashes: Vec<Hash> = entries.iter().map(|signed| signed.statement.hash()).collect();
     let filter =
         AuditFilter { search: Some(format!("{AUDIT_ROSTER} signed")), ..AuditFilter::default() };

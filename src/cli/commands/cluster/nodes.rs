@@ -31,10 +31,9 @@ fn describe_problem(node: &NodeSeen) -> Option<String> {
     status.no_space.clone().or(describe_condition(status)).or(no_quorum)
 }
 
-/// Returns the problem that a node has diagnosed in itself. Older programs report only a `condition`.
+/// Returns the problem that a node has diagnosed in itself.
 pub fn describe_condition(status: &NodeStatus) -> Option<String> {
-    let problem = status.problem.clone().or_else(|| Some(status.condition?.to_string()))?;
-    Some(format!("it {problem}"))
+    status.problem.as_ref().map(|problem| format!("it {problem}"))
 }
 
 /// Renders the node table, which `cluster upgrade` also shows.

@@ -187,7 +187,7 @@ pub async fn run(args: Import, context: &mut Context) -> CommandResult {
         progress_bar("sending {human_pos} of {human_len} rows, {eta} left", rows, context),
     );
     let mut result = upload.send_all(context).await;
-    let Upload { mut writer, mut sources, is_older_worker, .. } = upload;
+    let Upload { mut writer, mut sources, .. } = upload;
     for (source, repeated) in files.iter().flat_map(|file| &file.repeated) {
         sources.entry(source.clone()).and_modify(|it| it.repeated += repeated);
     }
@@ -207,7 +207,7 @@ pub async fn run(args: Import, context: &mut Context) -> CommandResult {
     }
     if result.is_ok() && !args.dry_run {
         result = writer.post_until_done("imports/finish", &format!("&id={id}"), context).await;
-    } else if !args.dry_run && !is_older_worker && !sources.is_empty() {
+    } else if !args.dry_run && !sources.is_empty() {
         writer.report_stop(&id, context).await;
     }
     let id = (!args.dry_run && sources.values().any(|it| it.new > 0)).then_some(id);

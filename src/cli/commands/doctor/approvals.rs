@@ -53,11 +53,9 @@ pub(super) async fn check(
     }
     for session in sessions.iter().filter(|it| !it.barred) {
         let subject = format!("{} in {}", session.session.worker, session.region);
-        let pinned = match context.client.at(&session.addresses.api).get("/v1/roster").await {
-            Ok(pinned) => pinned,
-            Err(Failure::Refused(problem)) if problem.status == 404 => WorkerRoster::default(),
-            // The check of the worker itself reports that.
-            Err(_) => continue,
+        // The check of the worker itself reports a failure.
+        let Ok(pinned) = context.client.at(&session.addresses.api).get("/v1/roster").await else {
+            continue;
         };
         findings.extend(check_worker(&FindingBuilder::new("roster", subject), &pinned, &chain));
     }

@@ -171,11 +171,6 @@ impl Wrapper {
             Turn::Unreachable(cause) => {
                 return Err(Failure::Unreachable { tried: Vec::new(), hint: Some(cause) });
             }
-            Turn::Unsupported => {
-                let hint =
-                    "upgrade every node and worker; docs/runbooks/rolling-upgrade.md has the steps";
-                return Err(Failure::usage_hint("--once needs cluster version 5", hint));
-            }
         };
         let (name, next) =
             self.start(&tenure).await.map_err(map_io_error("start the program's guard"))?;

@@ -6,7 +6,6 @@ use crate::commands::signing::{check_key, sign_rule};
 use crate::{CommandResult, Context, Exit};
 use clap::Args;
 use cryptorun_core::model::rules::RuleDiff;
-use cryptorun_core::model::wording::plain;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{DrainRequest, DrainStatus};
@@ -112,7 +111,8 @@ fn format_plan(status: &DrainStatus, span: Duration) -> String {
         text.push_str(&format!("{region} holds no scope\n"));
     }
     for it in &status.moves {
-        let (scope, why) = (&it.scope, plain(it.why.as_deref().unwrap_or_default()));
+        let (scope, why) =
+            (&it.scope, it.why.as_ref().map(ToString::to_string).unwrap_or_default());
         text.push_str(&match (&it.to, it.stays) {
             (Some(to), _) => format!("  {scope} → {to}\n"),
             (None, true) => format!("  {scope} stays: {why}\n"),

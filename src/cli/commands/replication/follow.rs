@@ -141,7 +141,7 @@ struct PrintedProgress {
 impl PrintedProgress {
     fn new_lines(&mut self, p: &Promotion) -> Vec<String> {
         let mut lines = Vec::new();
-        for (who, approval) in &p.approvals {
+        for (who, approval) in p.approvals.iter() {
             let who = who.to_string();
             if !self.approvals.contains(&who) {
                 lines.push(format!("…  {who} {}", approval.at.wall));

@@ -169,7 +169,7 @@ async fn check_residency(args: &PromotionArgs, context: &Context) -> Result<(), 
         kind: format!("https://cryptorun.dev/problems/{}", refusal.kind()),
         title: "Residency".to_owned(),
         status: 409,
-        detail: refusal.explanation(),
+        detail: refusal.to_string(),
         ..Problem::default()
     })))
 }

@@ -8,7 +8,6 @@ use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::roster::change::RosterChange;
 use cryptorun_core::model::users::Role;
-use cryptorun_core::types::feature::COMPLETE_ROSTER_SINCE;
 use cryptorun_core::wire::{Accepted, ClusterStatus};
 use cryptorun_view::render::text::list;
 use cryptorun_view::signing::fetch_roster;
@@ -25,7 +24,7 @@ pub struct Enable {
 
 pub async fn run(args: Enable, context: &mut Context) -> CommandResult {
     let status = fetch_roster(&context.client).await?;
-    if status.current.as_ref().is_some_and(|it| !it.is_complete()) && can_complete(context).await? {
+    if status.current.as_ref().is_some_and(|it| !it.is_complete()) {
         return request_change(RosterChange::Complete, args.reason, context).await;
     }
     if status.current.is_some() {
@@ -53,10 +52,4 @@ pub async fn run(args: Enable, context: &mut Context) -> CommandResult {
         "each user must check their own key's fingerprint; see: cryptorun roster show",
     );
     Ok(exit)
-}
-
-/// Returns whether the cluster's version has complete rosters.
-async fn can_complete(context: &Context) -> Result<bool, Failure> {
-    let cluster: ClusterStatus = context.client.get("/v1/cluster").await?;
-    Ok(cluster.version >= COMPLETE_ROSTER_SINCE)
 }

@@ -109,7 +109,7 @@ pub async fn run(args: Get, context: &mut Context) -> CommandResult {
     Ok(Exit::Done)
 }
 
-/// Returns the label for a candle that may lack trades. `reason` is empty if the worker is older than release 0.4.0.
+/// Returns the label for a candle that may lack trades.
 fn incomplete_label(reason: &str) -> String {
     if reason.is_empty() { "incomplete".to_owned() } else { format!("incomplete: {reason}") }
 }

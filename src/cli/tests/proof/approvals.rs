@@ -5,8 +5,8 @@ use crate::tests::fixtures::{at, config};
 use crate::tests::harness::{CliOutput, MockCluster, assert_contains, run, run_offline};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::audit::{AuditEntry, AuditHead};
-use cryptorun_core::model::command::signing::{InitializeSigned, Sign};
-use cryptorun_core::model::command::{Command, Entry, Found, Initialize, Outcome, ProposeRules};
+use cryptorun_core::model::command::signing::Sign;
+use cryptorun_core::model::command::{Command, Entry, Initialize, Outcome, ProposeRules};
 use cryptorun_core::model::config::edit::Edit;
 use cryptorun_core::model::config::{CLUSTER_VERSION, ClusterConfig, ClusterId, RegionConfig};
 use cryptorun_core::model::roster::change::RosterChange;
@@ -67,15 +67,9 @@ impl Cluster {
             ..config()
         };
         let init =
-            Initialize { cluster: Found { id: ClusterId(7), config }, version: CLUSTER_VERSION };
+            Initialize { id: ClusterId(7), config, key: Some(key(founder_key).public_key()) };
         let mut cluster = Self(Machine::default());
-        cluster.apply(
-            "ana",
-            Command::InitializeSigned(InitializeSigned {
-                init,
-                key: key(founder_key).public_key(),
-            }),
-        );
+        cluster.apply("ana", Command::Initialize(init));
         cluster.sign("ana", founder_key, RuleId(1));
         cluster
     }

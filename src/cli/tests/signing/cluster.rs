@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::signing::{OfferKey, Sign};
-use cryptorun_core::model::command::{Command, Entry, Found, Initialize, ProposeRules};
+use cryptorun_core::model::command::{Command, Entry, Initialize, ProposeRules};
 use cryptorun_core::model::config::{CLUSTER_VERSION, ClusterConfig, ClusterId, RegionConfig};
 use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::restore::NodeAddress;
@@ -44,10 +44,7 @@ pub struct Node {
 impl SigningCluster {
     pub fn unsigned() -> Self {
         let mut node = Node::default();
-        let init = Initialize {
-            cluster: Found { id: ClusterId(1), config: config() },
-            version: CLUSTER_VERSION,
-        };
+        let init = Initialize { id: ClusterId(1), config: config(), key: None };
         node.apply(Actor::Node(1), Command::Initialize(init)).unwrap();
         Self { node: Arc::new(Mutex::new(node)), folder: tempfile::tempdir().unwrap() }
     }

@@ -95,6 +95,20 @@ pub(super) fn next_action(
         Cause::SlowCommits => {
             return run("check these disks; moving a scope does not help", "cluster nodes");
         }
+        Cause::RosterIncomplete => {
+            return match machine.protection_request() {
+                Some(rule) => run(
+                    "confirm the listed keys and sign the request",
+                    format!("replication approve {}", rule.id),
+                ),
+                None if machine.roster().is_none() => {
+                    run("each approver registers a key", "user add-key")
+                }
+                None => {
+                    run("start the workers of all regions, or go on without them", "roster enable")
+                }
+            };
+        }
         Cause::Restore => {
             return match machine.may_grant() {
                 Err(Refusal::Restoring { rule, .. }) => {
@@ -240,7 +254,7 @@ fn program_action(scope: &ScopeId, region: &RegionName) -> Action {
 }
 
 fn copy_action(machine: &Machine, id: &ScopeId, region: &RegionName) -> Action {
-    if let Some(newer) = machine.sink_of(region, id).and_then(|(_, it)| it.newer_history()) {
+    if let Some(newer) = machine.sink_of(region, id).and_then(|(_, it)| it.newer_history) {
         return match newer.is_fork {
             true => run(
                 format!("merge the newer history that survived in {region}"),

@@ -34,6 +34,8 @@ pub(super) enum Cause<'a> {
     UnlistedWorker(&'a WorkerKey),
     /// No diagnosis explains the effects.
     Unknown,
+    /// An upgraded cluster lacks a protection that needs signatures.
+    RosterIncomplete,
 }
 
 pub(super) struct Group<'a> {
@@ -68,6 +70,9 @@ pub(super) fn group_by_cause<'a>(
     }
     if machine.cluster().is_some() && machine.may_grant().is_err() {
         groups.push(Group::new(RESTORE_SUBJECT, None, Cause::Restore).taking(&mut ungrouped));
+    }
+    if machine.lacks_protection() {
+        groups.push(Group::new("roster", None, Cause::RosterIncomplete));
     }
     for region in machine.regions().keys() {
         if let Some(cause) = root_cause_in_region(machine, region, &ungrouped, local) {
@@ -252,6 +257,7 @@ impl<'a> Group<'a> {
             Cause::SlowCommits | Cause::Restore => return follows_slow_commits(class),
             Cause::Diverged
             | Cause::DrillFailed(..)
+            | Cause::RosterIncomplete
             | Cause::UnlistedWorker(_)
             | Cause::Unknown => return false,
             Cause::NodeDown(_) | Cause::Node(..) => {

@@ -6,6 +6,7 @@ use super::impact::silent_venues;
 use crate::controller::effects::{Effect, EffectKind};
 use crate::machine::Machine;
 use crate::machine::diagnose::{self, Class};
+use crate::model::diagnosis::IncidentCause;
 use crate::model::job::JobRun;
 use crate::model::node_condition::NodeCondition;
 use crate::model::report::DiskState;
@@ -26,6 +27,12 @@ pub(super) fn headline(machine: &Machine, group: &Group<'_>, local: &LocalView) 
         Cause::NodeDown(_) => return format!("the node in {subject} does not respond"),
         Cause::Node(node, condition) => return format!("node {node} in {subject} {condition}"),
         Cause::Unknown => return without_cause(machine, group),
+        Cause::RosterIncomplete if machine.roster().is_none() => {
+            return "signed approvals are off since an upgrade".to_owned();
+        }
+        Cause::RosterIncomplete => {
+            return "the roster does not list all users, services and workers".to_owned();
+        }
         Cause::Restore => return "the restored cluster grants no leases yet".to_owned(),
         Cause::UnlistedWorker(offer) => {
             return format!(
@@ -165,7 +172,7 @@ fn without_cause(machine: &Machine, group: &Group<'_>) -> String {
         }
         EffectKind::OldCopy(region) => {
             let recorded = machine.open_incident(subject).map(|it| &it.opening);
-            match recorded.filter(|it| it.cause != "unknown") {
+            match recorded.filter(|it| it.cause != IncidentCause::Unknown) {
                 Some(earlier) => format!("data has not caught up since \"{}\"", earlier.headline),
                 None if region.as_str() == subject => {
                     format!("data in {region} is old, and the cause is unknown")

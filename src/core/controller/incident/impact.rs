@@ -7,6 +7,7 @@ use crate::machine::decide::missing_data;
 use crate::machine::diagnose::Class;
 use crate::model::node_condition::NodeCondition;
 use crate::model::scope::{Scope, Tier};
+use crate::types::fact::optional;
 use crate::types::text::and_list;
 use crate::types::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,6 +39,9 @@ pub(super) fn describe(machine: &Machine, group: &Group<'_>, now: WallTime) -> S
         (Cause::Diverged, _) => {
             return "acknowledged changes may be missing from the cluster; nodes that differ do not vote together".to_owned();
         }
+        (Cause::RosterIncomplete, _) => {
+            return "one admin can act without a second user's signature".to_owned();
+        }
         (Cause::UnlistedWorker(offer), _) => {
             let key = offer.key.fingerprint();
             return format!(
@@ -47,7 +51,7 @@ pub(super) fn describe(machine: &Machine, group: &Group<'_>, now: WallTime) -> S
         (Cause::DrillFailed(_, report), _) => {
             return format!(
                 "a real move may fail too: {}",
-                report.why.as_deref().unwrap_or_default()
+                optional(&report.why, ToString::to_string)
             );
         }
         (_, Some(Class::IsolatedSelf)) => {

@@ -81,8 +81,10 @@ impl Evidence<'_> {
                 EffectKind::NoTrades(venue) | EffectKind::StalePairs(venue) => Some(venue.clone()),
                 _ => None,
             });
-            let followed =
-                || reported_copies(self.machine, scope).find_map(|it| it.fresh_pairs().next());
+            let followed = || {
+                reported_copies(self.machine, scope)
+                    .find_map(|it| it.fresh_pairs.iter().cloned().next())
+            };
             let venue = failed.or_else(|| Some(followed()?.venue));
             return venue.map_or_else(|| self.writer(scope), |venue| self.venue(&venue));
         }

@@ -52,7 +52,8 @@ fn run_as_leader(world: &mut World, seconds: u64) -> (Vec<Vec<ActiveIncident>>, 
         let found = checked_incidents(world);
         let mut commands = open_incident_commands(&world.machine, &found);
         let is_connected = world.machine.regions()[EAST].link == Link::Connected;
-        if is_connected && found.iter().any(|it| it.cause == "region_lost" && it.confirmed) {
+        if is_connected && found.iter().any(|it| it.cause.as_str() == "region_lost" && it.confirmed)
+        {
             let link = Link::Isolated { since: world.now };
             commands.push(Command::SetLink(SetLink { region: EAST.into(), link }));
         }
@@ -86,7 +87,7 @@ fn lost_region_is_one_incident_with_one_page_and_one_resolve() {
     let (all, mut sent) = run_as_leader(&mut world, 90);
     for found in &all[5..] {
         let [only] = found.as_slice() else { panic!("{found:#?}") };
-        assert!(only.subject == EAST && only.cause.starts_with("region_"), "{only:#?}");
+        assert!(only.subject == EAST && only.cause.as_str().starts_with("region_"), "{only:#?}");
         let text = format!("{} {} {} {:?}", only.headline, only.effect, only.action, only.command);
         assert!(text.split_whitespace().count() <= 50, "{text}");
     }
@@ -108,7 +109,10 @@ fn full_disk_explains_its_degraded_holder() {
         report.scopes.values_mut().for_each(|it| it.set_check(Check::Writable, &full));
     });
     let (all, mut sent) = run_as_leader(&mut world, 30);
-    assert!(all.iter().all(|found| found.len() == 1 && found[0].cause == "slow_disk"), "{all:#?}");
+    assert!(
+        all.iter().all(|found| found.len() == 1 && found[0].cause.as_str() == "slow_disk"),
+        "{all:#?}"
+    );
     (world.report_overrides, world.worker_report_overrides) = Default::default();
     sent.extend(run_as_leader(&mut world, 30).1);
     assert_one_page_and_one_resolve(&sent);
@@ -135,7 +139,7 @@ fn unrelated_faults_stay_separate_incidents() {
     world.report_overrides.insert(EAST.into(), |report| report.disk = DiskState::Slow);
     world.advance(Millis::secs(20));
     let mut causes: Vec<String> =
-        checked_incidents(&world).into_iter().map(|it| it.cause).collect();
+        checked_incidents(&world).into_iter().map(|it| it.cause.to_string()).collect();
     causes.sort();
     assert_eq!(causes, ["link_cut", "slow_disk"]);
 }
@@ -172,7 +176,7 @@ fn slow_commits_page_once_candles_stop_even_if_log_time_stands_still() {
         let found = incidents(&world.machine, &diagnose(&world.machine), &local);
         let [only] = &found[..] else { panic!("{found:?}") };
         let pages = only.severity == Severity::Page && only.confirmed;
-        assert_eq!(only.cause, "commits_slow");
+        assert_eq!(only.cause.as_str(), "commits_slow");
         assert!(pages == (second > 90) || (85..95).contains(&second), "{second}: {only:?}");
     }
 }
@@ -195,7 +199,7 @@ fn venue_down(report: &mut WorkerReport) {
 
 fn stale_pairs(report: &mut WorkerReport) {
     let pairs = FreshPairs { venue: "kraken".to_owned(), fresh: 130, all: 200, stale_since: None };
-    report.scopes.values_mut().for_each(|it| it.add_fresh_pairs(&pairs));
+    report.scopes.values_mut().for_each(|it| it.fresh_pairs.push(pairs.clone()));
 }
 
 #[test]

@@ -3,10 +3,12 @@
 use super::StepRun;
 use crate::model::checks;
 use crate::model::command::Command;
+use crate::model::promotion::CopyState;
 use crate::model::promotion::Kind;
+use crate::model::promotion::StepFailure;
+use crate::model::promotion::StepNote;
 use crate::model::report::ScopeReport;
 use crate::model::scope::{SinkRole, Tier};
-use crate::types::feature::{CACHE_INVALIDATION_SINCE, CHECKS_SINCE};
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
 
@@ -18,63 +20,57 @@ const SWITCHOVER_WAIT: Millis = Millis::secs(8);
 const REPLICA_WAIT: Millis = Millis::secs(20);
 
 impl StepRun<'_> {
-    /// Returns a summary of the target region's data checks for the step's history note, or `None` while the step must
-    /// keep waiting for them.
-    pub(super) fn target_validation(&self) -> Option<String> {
+    /// Returns the results of the target's checks, if it runs any, or `None` while the step must keep waiting for them.
+    pub(super) fn target_validation(&self) -> Option<Option<CopyState>> {
         let report = self.sink_session_and_report(&self.promotion.to).map(|(_, report)| report);
-        let Some(report) = report.filter(|report| report.validation_progress().is_some()) else {
-            return Some(String::new());
+        let Some(report) = report.filter(|report| report.validation.is_some()) else {
+            return Some(None);
         };
-        let to = &self.promotion.to;
+        let (region, results) = (self.promotion.to.clone(), report.result_list());
         if self.has_validated(report) {
-            return Some(format!("; {to}: {}", report.summary()));
+            return Some(Some(CopyState::Checked { region, results }));
         }
         let planned = self.promotion.kind == Kind::Switchover;
         let wait = if planned { SWITCHOVER_WAIT } else { FAILOVER_WAIT };
-        (self.elapsed() > wait).then(|| {
-            format!("; validation in {to} inconclusive after {wait}, before: {}", report.summary())
-        })
+        (self.elapsed() > wait).then_some(Some(CopyState::Outdated {
+            region,
+            waited: wait,
+            results,
+        }))
     }
 
     /// Confirms that every reachable region has dropped the cache entries of earlier tokens.
     pub(super) fn invalidate_caches(&self) -> Option<Command> {
-        if !self.machine.has_cluster_version(CACHE_INVALIDATION_SINCE) {
-            return Some(self.skip("no cache is configured"));
-        }
         if self.scope.id.tier != Tier::Warm {
-            return Some(self.skip("this tier has no cache"));
+            return Some(self.skip(StepNote::NoCache));
         }
         let token = self.promotion.token?;
         let cached = |region: &RegionName| {
-            self.sink_session_and_report(region).and_then(|(_, it)| it.cache_token())
+            self.sink_session_and_report(region).and_then(|(_, it)| it.cache_token)
         };
         let members = || self.scope.policy.members.iter();
         if members().all(|region| cached(region).is_none()) {
-            return Some(self.skip("no worker reports its cache"));
+            return Some(self.skip(StepNote::NoCacheReported));
         }
         let (dropped, others): (Vec<_>, Vec<_>) =
-            members().partition(|region| cached(region).is_some_and(|it| it >= token));
+            members().cloned().partition(|region| cached(region).is_some_and(|it| it >= token));
         if others.iter().any(|region| cached(region).is_some()) && self.elapsed() <= REPLICA_WAIT {
             return None;
         }
-        let mut note = format!("dropped in {}", format_region_names(&dropped));
-        if !others.is_empty() {
-            note.push_str(&format!("; not confirmed by {}", format_region_names(&others)));
-        }
-        Some(self.done(note))
+        Some(self.done(StepNote::CachesDropped { dropped, unconfirmed: others }))
     }
 
     /// Waits until every reachable copy follows the new epoch and has been validated since.
     pub(super) fn validate(&self) -> Option<Command> {
         if self.scope.id.is_application() {
-            return Some(self.skip("an application's data is not tracked"));
+            return Some(self.skip(StepNote::NotTracked));
         }
         let (token, start) = (self.promotion.token?, self.promotion.start?);
         let (mut notes, mut behind, mut is_pending, mut has_failed) =
             (vec![], vec![], false, false);
         for region in &self.scope.policy.members {
             let Some((_, report)) = self.sink_session_and_report(region) else {
-                behind.extend(Some(region).filter(|region| **region != self.promotion.to));
+                behind.extend(Some(region).filter(|region| **region != self.promotion.to).cloned());
                 continue;
             };
             let follows = report.token >= token
@@ -82,42 +78,34 @@ impl StepRun<'_> {
                 && report.role != SinkRole::Fenced;
             if !follows && *region != self.promotion.to {
                 is_pending = true;
-                behind.push(region);
+                behind.push(region.clone());
             } else if self.has_validated(report) {
                 has_failed |= report.failures().any(|(check, _)| check.blocks(Kind::Switchover));
-                notes.push(format!("{region}: {}", report.summary()));
-            } else if report.validation_progress().is_some() {
+                notes.push(CopyState::Checked {
+                    region: region.clone(),
+                    results: report.result_list(),
+                });
+            } else if report.validation.is_some() {
                 is_pending = true;
-                notes.push(format!("{region}: inconclusive (no result in time)"));
+                notes.push(CopyState::Late { region: region.clone() });
             }
         }
         // The wait also gives a damaged copy time to repair itself.
         if (is_pending || has_failed) && self.elapsed() <= REPLICA_WAIT {
             return None;
         }
-        let following = match behind.is_empty() {
-            true => "every sink follows".to_owned(),
-            false => format!("not following yet: {}", format_region_names(&behind)),
-        };
-        notes.insert(0, following);
-        let note = notes.join(" · ");
-        Some(if has_failed { self.failed(note) } else { self.done(note) })
+        let note = StepNote::Validated { behind, copies: notes };
+        Some(if has_failed {
+            self.failed(StepFailure::Invalid { results: note })
+        } else {
+            self.done(note)
+        })
     }
 
     /// Returns whether a worker's report contains the results of the round of data checks that this step requested.
     fn has_validated(&self, report: &ScopeReport) -> bool {
         let requested = checks::validation_round_number(self.promotion.id, self.record.step);
-        let finished =
-            report.validation_progress().map(|validated| validated.validation_round_number);
-        self.machine.has_cluster_version(CHECKS_SINCE)
-            && requested.is_some()
-            && finished >= requested
-    }
-}
-
-fn format_region_names(regions: &[&RegionName]) -> String {
-    match regions {
-        [] => "no region".to_owned(),
-        _ => regions.iter().map(|region| region.as_str()).collect::<Vec<_>>().join(", "),
+        let finished = report.validation.map(|validated| validated.validation_round_number);
+        requested.is_some() && finished >= requested
     }
 }

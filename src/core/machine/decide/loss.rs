@@ -8,7 +8,6 @@ use crate::machine::Machine;
 use crate::model::loss::Loss;
 use crate::model::report::ScopeReport;
 use crate::model::scope::Scope;
-use crate::types::feature::{EMPTY_COPY_SPAN_SINCE, NEWER_HISTORY_SINCE, UNKNOWN_AGE_SINCE};
 use crate::types::region::RegionName;
 use crate::types::time::{Millis, WallTime};
 
@@ -16,11 +15,11 @@ use crate::types::time::{Millis, WallTime};
 pub fn missing_data(machine: &Machine, scope: &Scope, region: &RegionName) -> Loss {
     let loss = missing_records(machine, scope, region);
     let Some((_, copy)) = machine.sink_of(region, &scope.id) else { return loss };
-    let newer = machine.reporting_sinks(scope).filter_map(|(_, report)| report.newer_history());
+    let newer = machine.reporting_sinks(scope).filter_map(|(_, report)| report.newer_history);
     let lacked = newer.filter(|it| it.is_fork || it.newest > copy.sealed_at);
     match lacked.max_by_key(|it| it.trades) {
         // The span stays, because it decides whether a failover is allowed, and no move destroys this history.
-        Some(newer) if loss.known && machine.has_cluster_version(NEWER_HISTORY_SINCE) => {
+        Some(newer) if loss.known => {
             let records = loss.records.saturating_add(newer.versions);
             Loss {
                 records,
@@ -51,7 +50,7 @@ fn missing_records(machine: &Machine, scope: &Scope, region: &RegionName) -> Los
     if end <= copy.end.seq {
         return Loss::none();
     }
-    let span = match copy.sealed_at.0 == 0 && machine.has_cluster_version(EMPTY_COPY_SPAN_SINCE) {
+    let span = match copy.sealed_at.0 == 0 {
         // An empty copy lacks everything. The data can be older than the first epoch that is still listed, so the
         // span is never short enough for a failover.
         true => sealed_at.since(first_epoch.at.wall).max(machine.limits().behind_max),
@@ -91,15 +90,10 @@ pub fn newest_data_age(
     }
     let wrote = scope.history.iter().rev().find(|epoch| epoch.start.seq < report.end.seq);
     let writer = wrote.map(|epoch| &epoch.region);
-    let age_of = |at: WallTime, now: WallTime| match machine.has_cluster_version(UNKNOWN_AGE_SINCE)
-    {
-        true => at.age_at(now),
-        false => Some(now.since(at)),
-    };
     if writer.is_some_and(|region| machine.is_quarantined(region)) {
-        return age_of(report.watermark, now);
+        return report.watermark.age_at(now);
     }
     let session = writer.and_then(|region| machine.sink_of(region, &scope.id));
     let ahead = session.map_or(0, |(session, _)| session.report.clock_offset_ms);
-    age_of(report.sealed_at, WallTime(now.0.saturating_add_signed(ahead)))
+    report.sealed_at.age_at(WallTime(now.0.saturating_add_signed(ahead)))
 }

@@ -6,18 +6,20 @@ use crate::machine::Machine;
 use crate::machine::diagnose::{self, CLOCK_CRITICAL_MS, CLOCK_TARGET_MS, Class, Diagnosis};
 use crate::model::application::NOT_TRACKED;
 use crate::model::change::{Change, ChangeAlternatives};
+use crate::model::checks::Check;
+use crate::model::checks::CheckResult;
 use crate::model::config::Limits;
+use crate::model::decision::Observed;
+use crate::model::decision::Required;
+use crate::model::decision::Source;
 use crate::model::decision::{Predicate, PredicateName, Verdict};
 use crate::model::loss::{Loss, format_row_count};
 use crate::model::promotion::{Kind, Promotion};
 use crate::model::refusal::Refusal;
-use crate::model::report::{COVERS_PREFIX, ScopeReport};
+use crate::model::report::ScopeReport;
 use crate::model::scope::{Mode, Scope, Tier};
 use crate::model::users::Actor;
 use crate::model::users::OperatorId;
-use crate::types::feature::{
-    CHECKS_SINCE, LIVENESS_SINCE, LOSS_UNITS_SINCE, SYMBOL_CHECKS_SINCE, UNLIMITED_HOT_MOVES_SINCE,
-};
 use crate::types::region::{Link, RegionName};
 use crate::types::text::comma_list;
 use crate::types::time::Millis;
@@ -77,18 +79,16 @@ impl<'a> DecisionInputs<'a> {
 
     /// Returns whether the holder gave its lease back, so that a user need not wait for the detection time.
     fn is_released(&self) -> bool {
-        self.machine.has_cluster_version(LIVENESS_SINCE)
-            && self.is_user_request()
-            && self.scope.kept_until.is_some()
-            && self.scope.lease.is_none()
+        self.is_user_request() && self.scope.kept_until.is_some() && self.scope.lease.is_none()
     }
 
     fn predicate(&self, name: PredicateName, holds: bool) -> Predicate {
         Predicate {
             name,
-            value: String::new(),
-            threshold: String::new(),
-            source: "the log".to_owned(),
+            value: Observed::Unknown,
+            threshold: Required::None,
+            source: Source::Log,
+            unmet: None,
             age: None,
             verdict: if holds { Verdict::Yes } else { Verdict::No },
             hard: true,
@@ -124,10 +124,10 @@ impl<'a> DecisionInputs<'a> {
     pub(super) fn holder_predicate(&self) -> Predicate {
         let ok = self.scope.assigned != self.request.to || self.in_place;
         Predicate {
-            value: self.scope.assigned.to_string(),
+            value: Observed::Region { region: self.scope.assigned.clone() },
             threshold: match self.in_place {
-                true => "any: granted in place".to_owned(),
-                false => format!("not {}", self.request.to),
+                true => Required::InPlace,
+                false => Required::OtherRegion { than: self.request.to.clone() },
             },
             ..self.predicate(PredicateName::Holder, ok)
         }
@@ -138,14 +138,14 @@ impl<'a> DecisionInputs<'a> {
         if self.request.kind == Kind::Switchover {
             let is_responsive = is_holder_responsive(self.machine, self.scope);
             let value = match diagnose::degraded_holder(self.machine, self.scope) {
-                Some(_) => "cannot write",
-                None if is_responsive => "answers",
-                None => "does not answer",
+                Some(_) => Observed::CannotWrite,
+                None if is_responsive => Observed::Responds,
+                None => Observed::Silent,
             };
             return Predicate {
-                value: value.to_owned(),
-                threshold: "answers".to_owned(),
-                source: format!("renewals of {}", self.scope.assigned),
+                value,
+                threshold: Required::WorkingHolder,
+                source: Source::RenewalsOf { region: self.scope.assigned.clone() },
                 turned_by: changes_if(!is_responsive, [self.holder_back_change()]),
                 ..self.predicate(PredicateName::Primary, is_responsive)
             };
@@ -155,31 +155,28 @@ impl<'a> DecisionInputs<'a> {
             // region, so it need not wait.
             let is_vacant = self.machine.live_lease(&self.scope.id).is_none();
             return Predicate {
-                value: if is_vacant { "none" } else { "holds a lease" }.to_owned(),
-                threshold: "none".to_owned(),
+                value: if is_vacant { Observed::None } else { Observed::HoldsLease },
                 ..self.predicate(PredicateName::Primary, is_vacant)
             };
         }
         if self.is_released() {
             return Predicate {
-                value: "released its lease".to_owned(),
-                threshold: format!("released, or gone > {detection}"),
+                value: Observed::Released,
+                threshold: Required::ReleasedOrLost { over: detection },
                 ..self.predicate(PredicateName::Primary, true)
             };
         }
-        let holder_state = match self.holder_unhealthy.as_ref().map(|found| &found.class) {
-            Some(Class::HolderDegraded { .. }) => "read-only",
-            _ if self.holder_lost.is_some() => "gone",
-            _ => "idle",
-        };
         let cause = self.holder_lost.as_ref().or(self.holder_unhealthy.as_ref());
         let (value, source, ok) = match cause {
-            Some(found) => (
-                format!("{holder_state} {}", found.lasting),
-                found.evidence.join("; "),
-                found.confirmed,
-            ),
-            None => ("not lost".to_owned(), "the regions' reports".to_owned(), false),
+            Some(&Diagnosis { ref class, lasting, ref evidence, confirmed, .. }) => {
+                let value = match class {
+                    Class::HolderDegraded { .. } => Observed::ReadOnly { lasting },
+                    Class::StalledWorker { .. } => Observed::Stalled { lasting },
+                    _ => Observed::Lost { lasting },
+                };
+                (value, Source::Diagnosis { evidence: evidence.clone() }, confirmed)
+            }
+            None => (Observed::NotLost, Source::Regions, false),
         };
         let wait = match cause {
             Some(found) => (detection.0 + 1).saturating_sub(found.lasting.0),
@@ -195,8 +192,8 @@ impl<'a> DecisionInputs<'a> {
             value,
             source,
             threshold: match self.request.kind {
-                Kind::Emergency => format!("gone or idle > {}", detection),
-                Kind::Failover | Kind::Switchover => format!("gone > {}", detection),
+                Kind::Emergency => Required::LostOrStalled { over: detection },
+                Kind::Failover | Kind::Switchover => Required::Lost { over: detection },
             },
             turned_by: changes_if(!ok, [needed_change]),
             ..self.predicate(PredicateName::Primary, ok)
@@ -209,9 +206,9 @@ impl<'a> DecisionInputs<'a> {
         let found = self.holder_lost.as_ref()?;
         let doubt = found.doubt.clone();
         Some(Predicate {
-            value: doubt.clone().unwrap_or_else(|| "all count".to_owned()),
-            threshold: "clocks right, nobody stood still".to_owned(),
-            source: "their own reports and each other's".to_owned(),
+            value: doubt.clone().map_or(Observed::Reliable, |doubt| Observed::Doubted { doubt }),
+            threshold: Required::ReliableObservers,
+            source: Source::Observers,
             hard: !self.is_user_request() && self.request.promotion.is_none(),
             turned_by: changes_if(doubt.is_some(), [Change::PersonAsks]),
             ..self.predicate(PredicateName::Witnesses, doubt.is_none())
@@ -223,9 +220,9 @@ impl<'a> DecisionInputs<'a> {
         let seen = self.machine.highest_stored_token(self.scope).unwrap_or_default();
         let ok = seen <= self.scope.highest;
         Predicate {
-            value: seen.to_string(),
-            threshold: format!("at most {}", self.scope.highest),
-            source: "the sinks' reports".to_owned(),
+            value: Observed::Token { token: seen },
+            threshold: Required::Token { at_most: self.scope.highest },
+            source: Source::Sinks,
             turned_by: changes_if(!ok, [Change::HigherIncarnation]),
             ..self.predicate(PredicateName::Token, ok)
         }
@@ -239,12 +236,11 @@ impl<'a> DecisionInputs<'a> {
             Kind::Failover | Kind::Emergency => live.is_none(),
         };
         Predicate {
-            value: left.map_or("over".to_owned(), |left| format!("live, {left} left")),
+            value: left.map_or(Observed::Expired, |left| Observed::Live { left }),
             threshold: match self.request.kind {
-                Kind::Switchover => "live",
-                Kind::Failover | Kind::Emergency => "over",
-            }
-            .to_owned(),
+                Kind::Switchover => Required::LiveLease,
+                Kind::Failover | Kind::Emergency => Required::ExpiredLease,
+            },
             turned_by: changes_if(
                 !ok,
                 [left.map_or_else(|| self.holder_back_change(), |left| self.silence_change(left))],
@@ -258,21 +254,24 @@ impl<'a> DecisionInputs<'a> {
     /// the target process.
     pub(super) fn job_idle_predicate(&self) -> Predicate {
         Predicate {
-            value: if self.scope.is_idle() { "none" } else { "the job is running" }.to_owned(),
-            threshold: "none: a job moves between two runs".to_owned(),
+            value: if self.scope.is_idle() { Observed::None } else { Observed::JobRunning },
+            threshold: Required::IdleJob,
             ..self.predicate(PredicateName::Lease, self.scope.is_idle())
         }
     }
 
     pub(super) fn candidate_predicate(&self) -> Predicate {
-        let fresh = self.machine.limits().report_fresh;
-        let process = if self.scope.id.is_application() { "standby" } else { "worker" };
+        let within = self.machine.limits().report_fresh;
+        let (absent, threshold) = match self.scope.id.is_application() {
+            true => (Observed::NoStandby, Required::Standby { within }),
+            false => (Observed::NoWorker, Required::Worker { within }),
+        };
         Predicate {
-            value: self.target.map_or(format!("no live {process}"), |(session, _)| {
-                format!("{} renews", session.key.worker)
-            }),
-            threshold: format!("a {process} renewed within {fresh}"),
-            source: format!("renewals of {}", self.request.to),
+            value: self
+                .target
+                .map_or(absent, |(it, _)| Observed::Renews { worker: it.key.worker.clone() }),
+            threshold,
+            source: Source::RenewalsOf { region: self.request.to.clone() },
             age: self.report_age(),
             turned_by: changes_if(self.target.is_none(), [self.worker_up_change(&self.request.to)]),
             ..self.predicate(PredicateName::Candidate, self.target.is_some())
@@ -292,10 +291,10 @@ impl<'a> DecisionInputs<'a> {
             }
             _ => Vec::new(),
         };
-        let value = refused.as_ref().map_or("agreed to".to_owned(), ToString::to_string);
+        let waits = |refusal| Observed::RestoreWaits { refusal: Box::new(refusal) };
         Some(Predicate {
-            value,
-            threshold: "agreed to, and old leases over".to_owned(),
+            value: refused.clone().map_or(Observed::RestoreApproved, waits),
+            threshold: Required::RestoreApproved,
             turned_by,
             ..self.predicate(PredicateName::Restore, refused.is_none())
         })
@@ -305,8 +304,8 @@ impl<'a> DecisionInputs<'a> {
     pub(super) fn drain_predicate(&self) -> Option<Predicate> {
         let drain = self.machine.drains().get(&self.request.to)?;
         self.machine.is_cordoned(&self.request.to).then(|| Predicate {
-            value: format!("drained until {} ({})", drain.until_wall, drain.rule),
-            threshold: "in use".to_owned(),
+            value: Observed::Drained { until: drain.until_wall, rule: drain.rule },
+            threshold: Required::NotDrained,
             turned_by: vec![vec![Change::RegionRestored { region: self.request.to.clone() }]],
             ..self.predicate(PredicateName::Drain, false)
         })
@@ -322,9 +321,9 @@ impl<'a> DecisionInputs<'a> {
         let needed = self.scope.sinks_needed();
         let ok = reachable.len() >= needed;
         Predicate {
-            value: format!("{} ({})", reachable.len(), comma_list(&reachable)),
-            threshold: format!("at least {needed}"),
-            source: "renewals".to_owned(),
+            value: Observed::Copies { regions: reachable.iter().copied().cloned().collect() },
+            threshold: Required::Copies { at_least: needed },
+            source: Source::Renewals,
             turned_by: combinations(&lacking, needed.saturating_sub(reachable.len()))
                 .into_iter()
                 .filter(|_| !ok)
@@ -346,9 +345,9 @@ impl<'a> DecisionInputs<'a> {
     /// application scope.
     fn untracked_data_predicate(&self, name: PredicateName) -> Predicate {
         Predicate {
-            value: NOT_TRACKED.to_owned(),
-            threshold: "nothing: shown only".to_owned(),
-            source: "policy".to_owned(),
+            value: Observed::NotTracked,
+            threshold: Required::Nothing,
+            source: Source::Policy,
             hard: false,
             ..self.predicate(name, true)
         }
@@ -368,17 +367,13 @@ impl<'a> DecisionInputs<'a> {
         };
         Predicate {
             value: match shown.known {
-                true if self.machine.has_cluster_version(LOSS_UNITS_SINCE) => {
-                    format!("{}, {}", shown.span, format_row_count(self.scope.id.tier, shown.rows))
+                true => {
+                    Observed::Lag { span: shown.span, tier: self.scope.id.tier, rows: shown.rows }
                 }
-                true => format!("{}, {} rows", shown.span, shown.rows),
-                false => "unknown".to_owned(),
+                false => Observed::Unknown,
             },
-            threshold: match hard {
-                true => format!("< {max} and known"),
-                false => "nothing: shown only".to_owned(),
-            },
-            source: format!("last reports of {} and its peers", self.scope.assigned),
+            threshold: if hard { Required::Lag { below: max } } else { Required::Nothing },
+            source: Source::LastReports { holder: self.scope.assigned.clone() },
             age: self.scope.last_known.as_ref().map(|k| self.machine.now().log.since(k.at)),
             verdict,
             hard,
@@ -413,15 +408,12 @@ impl<'a> DecisionInputs<'a> {
         let wanted = limits.emergency_age.0 + 1;
         let silence = Millis(wanted.saturating_sub(age.unwrap_or_default().0));
         Predicate {
-            value: age.map_or("unknown".to_owned(), |age| age.to_string()),
+            value: age.map_or(Observed::Unknown, |age| Observed::Age { age }),
             threshold: match emergency {
-                true => format!(
-                    "> {}, or behind ≥ {} or unknown",
-                    limits.emergency_age, limits.behind_max
-                ),
-                false => "nothing: shown only".to_owned(),
+                true => Required::OldOrBehind { age: limits.emergency_age, lag: limits.behind_max },
+                false => Required::Nothing,
             },
-            source: format!("seal time of the last batch in {}", self.request.to),
+            source: Source::LastBatch { region: self.request.to.clone() },
             age: self.report_age(),
             hard: emergency,
             turned_by: changes_if(!ok, [self.silence_change(silence)]),
@@ -430,88 +422,49 @@ impl<'a> DecisionInputs<'a> {
     }
 
     pub(super) fn checks_predicate(&self) -> Predicate {
-        let (mut value, mut failing) = match self.target {
-            Some((_, report)) if self.machine.has_cluster_version(CHECKS_SINCE) => {
-                let blocking =
-                    report.failures().filter(|(check, _)| check.blocks(self.request.kind));
-                let cures_lag = self.request.kind != Kind::Switchover
-                    && self.machine.has_cluster_version(LIVENESS_SINCE);
-                (
-                    report.summary_without(|check| cures_lag && check.needs_writer()),
-                    blocking.map(|(check, _)| check.to_string()).collect(),
-                )
-            }
-            _ => self.legacy_checks(),
-        };
-        let stopping = if self.machine.has_cluster_version(SYMBOL_CHECKS_SINCE) {
-            self.symbols_lost_by_move()
-        } else {
-            Vec::new()
-        };
-        if !stopping.is_empty() {
-            value.push_str(&format!(", no feed of {}", stopping.join(", ")));
-        }
+        let (kind, region) = (self.request.kind, self.request.to.clone());
+        let mut results = self.target.map(|(_, report)| report.result_list()).unwrap_or_default();
+        let failures =
+            results.iter().filter(|(check, result)| result.is_failure() && check.blocks(kind));
+        let checks: Vec<Check> = failures.map(|(check, _)| *check).collect();
+        // A failover cures the checks that fail for lack of a writer.
+        results.retain(|(check, result)| {
+            kind == Kind::Switchover || !check.needs_writer() || *result == CheckResult::Pass
+        });
+        let no_feed = self.symbols_lost_by_move();
         // Missing symbols block only a switchover. If the holder is gone, most symbols are better than none.
-        if self.request.kind == Kind::Switchover {
-            failing.extend(stopping.iter().map(|symbol| format!("{COVERS_PREFIX}{symbol}")));
-        }
+        let symbols = if kind == Kind::Switchover { no_feed.clone() } else { Vec::new() };
+        let ok = checks.is_empty() && symbols.is_empty();
         Predicate {
-            value,
-            threshold: "none fails".to_owned(),
-            source: format!("checks in {}", self.request.to),
+            value: Observed::Checks { results, no_feed },
+            threshold: Required::NoBlockingFailure,
+            source: Source::Checks { region: region.clone() },
             age: self.report_age(),
-            turned_by: changes_if(
-                !failing.is_empty(),
-                [Change::ChecksPass { region: self.request.to.clone(), checks: failing.clone() }],
-            ),
-            ..self.predicate(PredicateName::Checks, failing.is_empty())
+            turned_by: changes_if(!ok, [Change::ChecksPass { region, checks, symbols }]),
+            ..self.predicate(PredicateName::Checks, ok)
         }
         .inconclusive_without_target(self)
     }
 
-    /// Returns the summary of the target's data checks and the list of blocking checks, in the wording that older nodes
-    /// hash into the audit chain.
-    fn legacy_checks(&self) -> (String, Vec<String>) {
-        let checks = self.target.map(|(_, report)| &report.checks);
-        let by_symbol = self.machine.has_cluster_version(SYMBOL_CHECKS_SINCE);
-        let with = |wanted: Verdict| -> Vec<String> {
-            let all = checks.into_iter().flatten();
-            all.filter(|(name, _)| !by_symbol || !name.starts_with(COVERS_PREFIX))
-                .filter(|(_, verdict)| **verdict == wanted)
-                .map(|(name, _)| name.clone())
-                .collect()
-        };
-        let (failing, unsure) = (with(Verdict::No), with(Verdict::Inconclusive));
-        let passing = with(Verdict::Yes).len();
-        let mut value = match failing.is_empty() {
-            true => format!("{passing} pass"),
-            false => format!("{} fail", failing.join(", ")),
-        };
-        if !unsure.is_empty() {
-            value.push_str(&format!(" ({} inconclusive)", unsure.join(", ")));
-        }
-        (value, failing)
-    }
-
     /// Returns the symbols whose candles would stop after the move, because the target lacks the holder's feed of them.
-    fn symbols_lost_by_move(&self) -> Vec<&'a str> {
+    fn symbols_lost_by_move(&self) -> Vec<String> {
         let holder = self.machine.sink_of(&self.scope.assigned, &self.scope.id);
-        let lacking_anyway: Vec<&str> =
-            holder.iter().flat_map(|(_, report)| report.uncovered_symbols()).collect();
-        let lacks = self.target.into_iter().flat_map(|(_, report)| report.uncovered_symbols());
-        lacks.filter(|symbol| !lacking_anyway.contains(symbol)).collect()
+        let is_lacking_anyway =
+            |symbol| holder.is_some_and(|(_, it)| it.uncovered_symbols.contains(symbol));
+        let lacks = self.target.into_iter().flat_map(|(_, report)| &report.uncovered_symbols);
+        lacks.filter(|symbol| !is_lacking_anyway(symbol)).cloned().collect()
     }
 
     pub(super) fn link_predicate(&self) -> Predicate {
         let link = self.machine.regions().get(&self.request.to).map(|r| r.link).unwrap_or_default();
         let (value, ok) = match link {
-            Link::Connected => ("connected".to_owned(), true),
-            Link::Isolated { .. } => ("isolated".to_owned(), false),
-            Link::Reconciling { queued, .. } => (format!("reconciling, {queued} queued"), false),
+            Link::Connected => (Observed::Connected, true),
+            Link::Isolated { .. } => (Observed::Isolated, false),
+            Link::Reconciling { queued, .. } => (Observed::Reconciling { queued }, false),
         };
         Predicate {
             value,
-            threshold: "connected".to_owned(),
+            threshold: Required::Connected,
             turned_by: changes_if(!ok, [Change::Level { region: self.request.to.clone() }]),
             ..self.predicate(PredicateName::Link, ok)
         }
@@ -522,15 +475,14 @@ impl<'a> DecisionInputs<'a> {
         let off = offset.unsigned_abs();
         let quarantined = self.machine.is_quarantined(&self.request.to);
         let ok = off <= CLOCK_CRITICAL_MS && !quarantined;
-        let warn = match quarantined {
-            true => ", in quarantine until it has been right for a minute",
-            false if off > CLOCK_TARGET_MS => " (past its target of 100 ms)",
-            false => "",
-        };
         Predicate {
-            value: format!("{offset} ms{warn}"),
-            threshold: format!("within {CLOCK_CRITICAL_MS} ms"),
-            source: format!("renewals of {}", self.request.to),
+            value: match quarantined {
+                true => Observed::ClockInQuarantine { offset_ms: offset },
+                false if off > CLOCK_TARGET_MS => Observed::ClockPastTarget { offset_ms: offset },
+                false => Observed::Clock { offset_ms: offset },
+            },
+            threshold: Required::Clock { within_ms: CLOCK_CRITICAL_MS },
+            source: Source::RenewalsOf { region: self.request.to.clone() },
             age: self.report_age(),
             turned_by: changes_if(!ok, [Change::ClockRight { region: self.request.to.clone() }]),
             ..self.predicate(PredicateName::Clock, ok)
@@ -542,10 +494,11 @@ impl<'a> DecisionInputs<'a> {
     pub(super) fn pause_predicate(&self) -> Predicate {
         let pause = self.scope.pause.as_ref().filter(|p| !p.is_over(self.machine.now()));
         Predicate {
-            value: pause.map_or("none".to_owned(), |p| {
-                format!("by {} until {}: {}", p.owner, p.until_wall, p.reason.raw())
+            value: pause.map_or(Observed::None, |p| Observed::Paused {
+                by: p.owner.clone(),
+                until: p.until_wall,
+                reason: p.reason.clone(),
             }),
-            threshold: "none".to_owned(),
             hard: !matches!(self.request.by, Requester::Person(_)),
             turned_by: pause.map_or_else(Vec::new, |p| {
                 vec![vec![Change::PersonAsks], vec![Change::PauseEnds { owner: p.owner.clone() }]]
@@ -558,13 +511,9 @@ impl<'a> DecisionInputs<'a> {
         let by_controller = !self.is_user_request();
         let ok = !by_controller || self.scope.mode != Mode::Observe;
         Predicate {
-            value: self.scope.mode.to_string(),
-            threshold: match by_controller {
-                true => "approve or auto",
-                false => "any: a person asks",
-            }
-            .to_owned(),
-            source: "policy".to_owned(),
+            value: Observed::Mode { mode: self.scope.mode },
+            threshold: if by_controller { Required::ActiveMode } else { Required::AnyMode },
+            source: Source::Policy,
             turned_by: changes_if(!ok, [Change::PersonAsks]),
             ..self.predicate(PredicateName::Mode, ok)
         }
@@ -584,14 +533,11 @@ impl<'a> DecisionInputs<'a> {
             }
         };
         Predicate {
-            value: format!(
-                "{} acts in 24 h, {} of rest left",
-                usage.promotions_in_last_day, usage.cooldown_left
-            ),
-            threshold: format!(
-                "fewer than {} acts, rested {}",
-                limits.daily_budget, limits.cooldown
-            ),
+            value: Observed::Moves {
+                in_last_day: usage.promotions_in_last_day,
+                cooldown_left: usage.cooldown_left,
+            },
+            threshold: Required::Moves { below: limits.daily_budget, cooldown: limits.cooldown },
             hard,
             turned_by: changes_if(!ok, [Change::PersonAsks]),
             ..self.predicate(PredicateName::Cooldown, ok)
@@ -601,16 +547,13 @@ impl<'a> DecisionInputs<'a> {
     /// Returns whether the controller's cooldown and daily budget do not apply to this move. Moving a hot scope risks
     /// no data, and the module `feed_stand_in` has its own backoff.
     fn is_exempt_from_limits(&self) -> bool {
-        self.scope.id.tier == Tier::Hot
-            && self.scope.mode == Mode::Auto
-            && self.machine.has_cluster_version(UNLIMITED_HOT_MOVES_SINCE)
+        self.scope.id.tier == Tier::Hot && self.scope.mode == Mode::Auto
     }
 
     /// Returns whether the controller asks for approval, instead of doing nothing, once it is in its cooldown or has
     /// used its daily budget.
     fn needs_approval_when_limited(&self) -> bool {
-        self.machine.has_cluster_version(LIVENESS_SINCE)
-            && !self.is_user_request()
+        !self.is_user_request()
             && !self.is_exempt_from_limits()
             && self.request.kind != Kind::Switchover
     }
@@ -668,19 +611,14 @@ impl<'a> DecisionInputs<'a> {
 
     pub(super) fn approvals_predicate(&self) -> Predicate {
         let (needed, missing) = self.approval_counts();
-        let names: Vec<String> =
-            match self.request.promotion.and_then(|id| self.machine.promotions().get(&id)) {
-                Some(promotion) => promotion.approvals.keys().map(ToString::to_string).collect(),
-                None => self.approving_requester().iter().map(ToString::to_string).collect(),
-            };
-        let who = match names.is_empty() {
-            true => "nobody yet".to_owned(),
-            false => names.join(", "),
+        let users = match self.request.promotion.and_then(|id| self.machine.promotions().get(&id)) {
+            Some(promotion) => promotion.approvals.keys().cloned().collect(),
+            None => self.approving_requester().into_iter().cloned().collect(),
         };
         Predicate {
-            value: format!("{} of {needed} ({who})", needed - missing),
-            threshold: needed.to_string(),
-            source: "approvals".to_owned(),
+            value: Observed::Approvals { has: needed - missing, needs: needed, users },
+            threshold: Required::Approvals { count: needed },
+            source: Source::Approvals,
             turned_by: changes_if(missing > 0, [Change::MorePeople { missing }]),
             ..self.predicate(PredicateName::People, missing == 0)
         }
@@ -694,7 +632,7 @@ impl Predicate {
             return self;
         }
         Self {
-            value: "unknown".to_owned(),
+            value: Observed::Unknown,
             verdict: Verdict::Inconclusive,
             turned_by: vec![vec![view.worker_up_change(&view.request.to)]],
             ..self

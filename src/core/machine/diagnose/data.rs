@@ -1,14 +1,13 @@
-//! Diagnoses holders that cannot write, and copies that fail validation. Older clients cannot read these classes, so
-//! they are reported from cluster version 4.
+//! Diagnoses holders that cannot write, and copies that fail validation.
 
 use super::{Class, Diagnosis};
 use crate::machine::Machine;
 use crate::model::checks::Check;
+use crate::model::decision::Evidence;
 use crate::model::report::ScopeReport;
 use crate::model::scope::{Scope, ScopeId};
 use crate::model::session::Session;
 use crate::model::severity::Severity;
-use crate::types::feature::CHECKS_SINCE;
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
 use std::collections::BTreeMap;
@@ -24,19 +23,22 @@ pub fn degraded_holder(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
     let session = machine.live_session(&machine.live_lease(&scope.id)?.holder)?;
     let cause = session.report.scopes.get(&scope.id)?.read_only_cause()?;
     let since = session.stalled.get(&scope.id).map(|stall| stall.since);
-    machine.has_cluster_version(CHECKS_SINCE).then(|| Diagnosis {
+    Some(Diagnosis {
         class: Class::HolderDegraded { scope: scope.id.clone(), region: session.region.clone() },
         severity: Severity::Page,
         lasting: since.map_or(Millis::ZERO, |since| machine.now().log.since(since)),
         confirmed: true,
         doubt: None,
-        evidence: vec![format!("{} cannot write: {cause}", session.key.worker)],
+        evidence: vec![Evidence::CannotWrite {
+            worker: session.key.worker.clone(),
+            cause: cause.to_owned(),
+        }],
     })
 }
 
 pub(super) fn failed_checks(machine: &Machine) -> Vec<Diagnosis> {
     let mut found: BTreeMap<(&ScopeId, &RegionName), Diagnosis> = BTreeMap::new();
-    for session in machine.live_workers().filter(|_| machine.has_cluster_version(CHECKS_SINCE)) {
+    for session in machine.live_workers() {
         for (scope, report) in &session.report.scopes {
             for (check, cause) in report.failures().filter(|(check, _)| check.is_about_integrity())
             {
@@ -58,8 +60,8 @@ pub(super) fn failed_checks(machine: &Machine) -> Vec<Diagnosis> {
                     doubt: None,
                     evidence: Vec::new(),
                 });
-                diagnosis.evidence.push(evidence);
-                if report.is_escalated() {
+                diagnosis.evidence.push(evidence.into());
+                if report.is_escalated {
                     diagnosis.severity = Severity::Page;
                 }
             }
@@ -84,12 +86,11 @@ fn is_gap_caused_by_holder(machine: &Machine, scope: &ScopeId, holder: &Session)
     let written = holder.report.scopes.get(scope).map_or(0, |report| report.end.seq);
     let replicas = machine.live_workers().filter(|session| session.region != holder.region);
     let mut reports = replicas.filter_map(|session| session.report.scopes.get(scope)).peekable();
-    let fails = |report: &ScopeReport, check| report.check(check).is_some_and(|it| it.is_failure());
     reports.peek().is_some()
         && reports.all(|report| {
             report.end.seq + RECORDS_IN_FLIGHT >= written
-                && fails(report, Check::Coverage)
-                && !fails(report, Check::Chain)
+                && report.fails(Check::Coverage)
+                && !report.fails(Check::Chain)
         })
 }
 
@@ -98,7 +99,7 @@ fn is_gap_caused_by_holder(machine: &Machine, scope: &ScopeId, holder: &Session)
 pub fn are_copies_verified(machine: &Machine, region: &RegionName) -> bool {
     let sessions = machine.live_workers().filter(|session| session.region == *region);
     sessions.flat_map(|session| session.report.scopes.values()).all(|report| {
-        report.validation_progress().is_none_or(|validated| validated.is_current)
+        report.validation.is_none_or(|validated| validated.is_current)
             && report.failures().all(|(check, _)| check != Check::Digest)
     })
 }

@@ -8,11 +8,11 @@ use super::{
     clocks, fresh_regions, other_regions,
 };
 use crate::machine::{MAX_STALLED_RENEWALS, Machine};
+use crate::model::decision::Evidence;
 use crate::model::report::{DiskState, RegionFault, RegionRecord, RegionReport};
 use crate::model::scope::{Scope, ScopeId};
 use crate::model::session::{Session, Stall};
 use crate::model::severity::Severity;
-use crate::types::feature::OVERDUE_REPORTS_SINCE;
 use crate::types::link_stats::Reach;
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
@@ -104,7 +104,14 @@ pub(super) fn region_faults(machine: &Machine) -> Vec<Diagnosis> {
             };
             let lasting = machine.now().log.since(*since);
             let confirmed = lasting >= CONFIRMED_AFTER;
-            found.push(Diagnosis { class, severity, lasting, confirmed, doubt: None, evidence });
+            found.push(Diagnosis {
+                class,
+                severity,
+                lasting,
+                confirmed,
+                doubt: None,
+                evidence: evidence.into_iter().map(Evidence::Text).collect(),
+            });
         }
     }
     found
@@ -219,7 +226,14 @@ fn diagnose_venue(
         }
     };
     let confirmed = lasting > VENUE_CONFIRMED_AFTER;
-    Diagnosis { class, severity, lasting, confirmed, doubt: None, evidence }
+    Diagnosis {
+        class,
+        severity,
+        lasting,
+        confirmed,
+        doubt: None,
+        evidence: evidence.into_iter().map(Evidence::Text).collect(),
+    }
 }
 
 /// Diagnoses holders that renew their leases but do not process their input.
@@ -242,9 +256,9 @@ pub fn stalled_holder(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
     found.confirmed = found.lasting > machine.detection_time(&scope.id);
     match session.report.disk {
         DiskState::Ok => {}
-        DiskState::Slow => found.evidence.push("its disk is slow".to_owned()),
-        DiskState::Full => found.evidence.push("its disk is full".to_owned()),
-        DiskState::Failed => found.evidence.push("its disk failed".to_owned()),
+        DiskState::Slow => found.evidence.push(Evidence::DiskSlow),
+        DiskState::Full => found.evidence.push(Evidence::DiskFull),
+        DiskState::Failed => found.evidence.push(Evidence::DiskFailed),
     }
     Some(found)
 }
@@ -262,14 +276,6 @@ fn diagnose_stall(machine: &Machine, session: &Session, scope: &ScopeId) -> Opti
         return None;
     }
     let lasting = machine.now().log.since(since);
-    let waiting = if machine.has_cluster_version(OVERDUE_REPORTS_SINCE) {
-        "a batch is overdue".to_owned()
-    } else {
-        // Keep this wording before the upgrade, because older releases hash it into the audit chain.
-        let reported = session.report.scopes.get(scope);
-        let span = reported.map(|r| r.input.since(r.watermark)).unwrap_or_default();
-        format!("{span} of input wait")
-    };
     Some(Diagnosis {
         class: Class::StalledWorker { scope: scope.clone(), region: session.region.clone() },
         severity: Severity::Page,
@@ -277,8 +283,8 @@ fn diagnose_stall(machine: &Machine, session: &Session, scope: &ScopeId) -> Opti
         confirmed: lasting >= CONFIRMED_AFTER,
         doubt: None,
         evidence: vec![
-            format!("{} has renewed {renewals} times without progress", session.key.worker),
-            waiting,
+            Evidence::NoProgress { worker: session.key.worker.clone(), renewals },
+            Evidence::BatchOverdue,
         ],
     })
 }

@@ -2,6 +2,7 @@
 
 use super::{Class, Diagnosis, fresh_regions, other_regions, region_report_age};
 use crate::machine::Machine;
+use crate::model::decision::Evidence;
 use crate::model::report::RegionRecord;
 use crate::model::severity::Severity;
 use crate::types::link_stats::{INBOUND_PROBE_AGE_MAX, Path, STATS_WINDOW};
@@ -105,7 +106,7 @@ fn diagnose_flapping(
         lasting: STATS_WINDOW,
         confirmed: true,
         doubt: None,
-        evidence,
+        evidence: evidence.into_iter().map(Evidence::Text).collect(),
     })
 }
 
@@ -200,7 +201,14 @@ fn link_cut(records: &[&RegionRecord], a: &RegionRecord, b: &RegionRecord) -> Cl
 
 fn link_diagnosis(class: Class, lasting: Millis, evidence: Vec<String>) -> Diagnosis {
     let confirmed = lasting >= CONFIRMED_AFTER;
-    Diagnosis { class, severity: Severity::Ticket, lasting, confirmed, doubt: None, evidence }
+    Diagnosis {
+        class,
+        severity: Severity::Ticket,
+        lasting,
+        confirmed,
+        doubt: None,
+        evidence: evidence.into_iter().map(Evidence::Text).collect(),
+    }
 }
 
 fn describe_reachability(from: &RegionRecord, to: &RegionName) -> String {

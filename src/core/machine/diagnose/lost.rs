@@ -2,10 +2,10 @@
 
 use super::{Class, Diagnosis, clocks, fresh_regions, other_regions, region_report_age};
 use crate::machine::Machine;
+use crate::model::decision::Evidence;
 use crate::model::report::RegionRecord;
 use crate::model::scope::{Mode, Scope};
 use crate::model::severity::Severity;
-use crate::types::feature::LIVENESS_SINCE;
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
 
@@ -49,7 +49,7 @@ fn region_silent(machine: &Machine, region: &RegionName) -> Option<Diagnosis> {
     let report_age = region_report_age(machine, record)?;
     let renewed = last_renewal_age(machine, region);
     let mut lasting = report_age.min(renewed.unwrap_or(report_age));
-    let mut evidence = vec![format!("no report of {region} for {report_age}")];
+    let mut evidence = vec![Evidence::NoReport { region: region.clone(), age: report_age }];
     let doubt = witnesses.iter().find_map(|witness| unreliable_observer_reason(machine, witness));
     for witness in witnesses {
         let seen = &witness.report;
@@ -64,9 +64,10 @@ fn region_silent(machine: &Machine, region: &RegionName) -> Option<Diagnosis> {
         }
         let shortest = control.min(data).min(arrived);
         lasting = lasting.min(Millis(shortest.0.saturating_add(since.0)));
-        evidence.push(format!("{} reaches nothing of it for {}", witness.name, control.min(data)));
+        evidence
+            .push(Evidence::Unreachable { from: witness.name.clone(), lasting: control.min(data) });
         if arrived.0 != u64::MAX {
-            evidence.push(format!("last data of it in {} {arrived} ago", witness.name));
+            evidence.push(Evidence::LastData { received_in: witness.name.clone(), ago: arrived });
         }
     }
     let confirmed = lasting > machine.limits().detection;
@@ -82,16 +83,16 @@ fn region_silent(machine: &Machine, region: &RegionName) -> Option<Diagnosis> {
 
 /// Returns why a region's observations are unreliable: its clock offset is critical, or its node was suspended and
 /// missed events. Users may still act on its reports, but the controller does not.
-fn unreliable_observer_reason(machine: &Machine, witness: &RegionRecord) -> Option<String> {
+fn unreliable_observer_reason(machine: &Machine, witness: &RegionRecord) -> Option<Evidence> {
     let name = &witness.name;
     let off = clocks::node_clock_offset(machine, name)
         .filter(|o| o.lower_bound_ms() > clocks::CLOCK_CRITICAL_MS);
     if let Some(off) = off {
-        return Some(format!("the clock of {name} is {} ms off", off.ms));
+        return Some(Evidence::WrongClock { region: name.clone(), offset_ms: off.ms });
     }
     let suspended = witness.report.stood_still;
     (suspended > MAX_OBSERVER_SUSPENSION)
-        .then(|| format!("{name} stood still for {suspended} within the last minute"))
+        .then(|| Evidence::Suspended { region: name.clone(), lasting: suspended })
 }
 
 /// Diagnoses a scope whose region or holder is lost. If both are lost, returns the diagnosis that has lasted longer, or
@@ -116,7 +117,9 @@ pub fn region_or_holder_lost(machine: &Machine, scope: &Scope) -> Option<Diagnos
 pub(super) fn holder_lost(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
     let (lasting, detection) = machine.vacancy(scope)?;
     let reports = fresh_regions(machine).any(|record| record.name == scope.assigned);
-    let node = if reports { "reports" } else { "does not report, and not all have lost it" };
+    let region = scope.assigned.clone();
+    let node =
+        if reports { Evidence::NodeReports { region } } else { Evidence::NodeSilent { region } };
     let is_planned = lasting <= detection && fails_over_immediately(machine, scope);
     Some(Diagnosis {
         class: Class::HolderLost { scope: scope.id.clone(), region: scope.assigned.clone() },
@@ -124,18 +127,14 @@ pub(super) fn holder_lost(machine: &Machine, scope: &Scope) -> Option<Diagnosis>
         lasting,
         confirmed: is_planned || lasting > detection,
         doubt: None,
-        evidence: vec![
-            format!("{} has had no holder for {lasting}", scope.id),
-            format!("the node of {} {node}", scope.assigned),
-        ],
+        evidence: vec![Evidence::NoHolder { scope: scope.id.clone(), lasting }, node],
     })
 }
 
 /// Returns whether a program in mode `auto` has released its lease, and only other regions have a standby.
 fn fails_over_immediately(machine: &Machine, scope: &Scope) -> bool {
     let has_standby = |region: &RegionName| machine.sink_of(region, &scope.id).is_some();
-    machine.has_cluster_version(LIVENESS_SINCE)
-        && scope.id.is_application()
+    scope.id.is_application()
         && scope.mode == Mode::Auto
         && scope.kept_until.is_some()
         && !scope.is_idle()

@@ -1,12 +1,11 @@
-//! Diagnoses workers that are down or were started twice. Older clients cannot read these classes, so they are reported
-//! from cluster version 4.
+//! Diagnoses workers that are down or were started twice.
 
 use super::{Class, Diagnosis, fresh_regions, other_regions};
 use crate::machine::Machine;
+use crate::model::decision::Evidence;
 use crate::model::report::RegionRecord;
 use crate::model::session::Session;
 use crate::model::severity::Severity;
-use crate::types::feature::WORKER_DOWN_SINCE;
 use crate::types::link_stats::Reach;
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
@@ -17,8 +16,9 @@ const CONFIRMED_AFTER: Millis = Millis::secs(10);
 
 /// Returns the regions whose node reports, but where no worker renews or is reachable from other regions.
 pub(super) fn down_workers(machine: &Machine) -> BTreeMap<&RegionName, Diagnosis> {
-    let records = fresh_regions(machine).filter(|_| machine.has_cluster_version(WORKER_DOWN_SINCE));
-    records.filter_map(|record| Some((&record.name, worker_down(machine, record)?))).collect()
+    fresh_regions(machine)
+        .filter_map(|record| Some((&record.name, worker_down(machine, record)?)))
+        .collect()
 }
 
 /// Returns whether a worker of a region has renewed recently. The session of a killed worker lives on for a while.
@@ -50,8 +50,9 @@ fn worker_down(machine: &Machine, record: &RegionRecord) -> Option<Diagnosis> {
         confirmed: lasting >= CONFIRMED_AFTER,
         doubt: None,
         evidence: vec![
-            format!("no worker of {region} renews a session, and no other worker reaches one"),
-            format!("the node of {region} reports"),
+            format!("no worker of {region} renews a session, and no other worker reaches one")
+                .into(),
+            Evidence::NodeReports { region: region.clone() },
         ],
     })
 }
@@ -67,12 +68,13 @@ pub(super) fn diagnose_duplicate_workers(machine: &Machine) -> impl Iterator<Ite
             confirmed: machine.is_confirmed_duplicate(refused),
             doubt: None,
             evidence: vec![
-                format!("{} has the session", original.addresses.api),
+                format!("{} has the session", original.addresses.api).into(),
                 format!(
                     "{} has the same certificate and was refused {} ago",
                     refused.addresses.api,
                     now.since(refused.renewed_at)
-                ),
+                )
+                .into(),
             ],
         })
     })

@@ -13,14 +13,12 @@ use crate::model::notify::{
     Audience, CallKey, NOTICE_AGE_MAX, Notice, NoticeEvent, NoticeKey, Notify, PendingDelivery,
     Receipt,
 };
+use crate::model::promotion::Reason;
 use crate::model::promotion::{Promotion, PromotionOutcome, State};
-use crate::model::refusal::explain_void;
 use crate::model::schedule::Scheduled;
 use crate::model::scope::Tier;
 use crate::model::statement::ProposalId;
 use crate::model::users::format_missing_approvers;
-use crate::model::wording::plain;
-use crate::types::feature::{AUTHORITY_NOTICES_SINCE, OVERDUE_REPORTS_SINCE, RECEIPTS_SINCE};
 use crate::types::name::Name;
 use crate::types::text::raw_reason;
 use crate::types::time::{Millis, Stamp};
@@ -55,14 +53,10 @@ pub(super) fn all_notices(machine: &Machine, promotions: Vec<&Promotion>) -> Vec
             found.extend(own.filter(|it| !(shares_page && it.key.event == NoticeEvent::Asked)));
         }
     }
-    if machine.has_cluster_version(OVERDUE_REPORTS_SINCE) {
-        found.extend(machine.open_promotions().filter_map(|it| overdue_notice(machine, it)));
-    }
+    found.extend(machine.open_promotions().filter_map(|it| overdue_notice(machine, it)));
     found.extend(machine.incidents().values().flat_map(|record| incident_notices(machine, record)));
     found.extend(rule_change_notices(machine));
-    if machine.has_cluster_version(AUTHORITY_NOTICES_SINCE) {
-        found.extend(authority_notices(machine));
-    }
+    found.extend(authority_notices(machine));
     found.extend(machine.schedule().values().filter_map(missed_switchover_notice));
     found.extend(machine.drills().values().filter_map(failed_drill_notice));
     found.extend(machine.unreviewed_break_glass().values().map(break_glass_notice));
@@ -150,7 +144,7 @@ fn promotion_notices(machine: &Machine, p: &Promotion) -> Vec<Notice> {
             if awaits_requester(machine, ProposalId::Promotion(p.id), &p.requester, p.opened) => {}
         State::Waiting => {
             let missing = p.approvals_missing();
-            let reason = raw_reason(&p.shown_reason()).to_owned();
+            let reason = p.reason.as_ref().map_or("none given".to_owned(), Reason::raw);
             let people = format_missing_approvers(missing);
             let waits = Notice {
                 loss: Some(p.loss.describe(p.scope.tier)),
@@ -220,12 +214,10 @@ fn promotion_notices(machine: &Machine, p: &Promotion) -> Vec<Notice> {
 
 fn describe_outcome(promotion: &Promotion, outcome: &PromotionOutcome) -> String {
     match outcome {
-        PromotionOutcome::RolledBack { why } => format!(
-            "rolled back, so the scope stays assigned to {}: {}",
-            promotion.from,
-            plain(why)
-        ),
-        PromotionOutcome::Void { differences } => explain_void(differences),
+        PromotionOutcome::RolledBack { why } => {
+            format!("rolled back, so the scope stays assigned to {}: {}", promotion.from, why)
+        }
+        void @ PromotionOutcome::Void { .. } => void.to_string(),
         other => other.as_str().to_owned(),
     }
 }
@@ -242,10 +234,6 @@ pub(crate) fn due_deliveries_for_promotions(
 ) -> Vec<PendingDelivery> {
     let Some(cluster) = machine.cluster() else { return Vec::new() };
     let notify = &cluster.config.notify;
-    // Cluster version 1 cannot record that a notice was delivered.
-    if cluster.version < RECEIPTS_SINCE {
-        return Vec::new();
-    }
     let mut due: Vec<PendingDelivery> = traffic::due_traffic_deliveries(machine).collect();
     let notices =
         if notify.drivers.is_empty() { Vec::new() } else { recent_notices(machine, promotions) };

@@ -4,6 +4,7 @@ use crate::machine::decide::{MoveRequest, decide};
 use crate::machine::diagnose::failover_cause;
 use crate::machine::{Machine, SHARED_PAGE_WITHIN, needs_own_page};
 use crate::model::decision::Choice;
+use crate::model::diagnosis::IncidentCause;
 use crate::model::incident::{IncidentRecord, OpenIncident, is_automatic_failover, is_failover_of};
 use crate::model::notify::{
     Audience, ISOLATION_CRITICAL_AFTER, NOTICE_AGE_MAX, Notice, NoticeEvent, NoticeKey, Receipt,
@@ -12,12 +13,8 @@ use crate::model::promotion::{Promotion, PromotionOutcome, State};
 use crate::model::scope::ScopeId;
 use crate::model::statement::ProposalId;
 use crate::model::users::format_missing_approvers;
-use crate::types::feature::INCIDENTS_SINCE;
 use crate::types::region::Link;
 use crate::types::time::Stamp;
-
-pub(super) const REGION_LOST: &str = "region_lost";
-const PROMOTION_OVERDUE: &str = "promotion_overdue";
 
 /// Returns the page for an incident, which escalates until the incident ends.
 pub fn incident_page(incident: &OpenIncident, at: Stamp) -> Notice {
@@ -51,11 +48,12 @@ pub fn resolution_notice(record: &IncidentRecord, ended: Stamp) -> Notice {
 pub(super) fn incident_notices(machine: &Machine, record: &IncidentRecord) -> Vec<Notice> {
     let OpenIncident { subject, cause, .. } = &record.opening;
     let Some(ended) = record.ended else {
-        let has_own_notice = cause == PROMOTION_OVERDUE || is_paged_as_isolated(machine, record);
+        let has_own_notice =
+            *cause == IncidentCause::PromotionOverdue || is_paged_as_isolated(machine, record);
         return (!has_own_notice).then(|| current_page(machine, record)).into_iter().collect();
     };
     let mut notice = resolution_notice(record, ended);
-    if cause == PROMOTION_OVERDUE {
+    if *cause == IncidentCause::PromotionOverdue {
         notice.pager_key = NoticeEvent::Overdue.pager_key(subject);
     }
     let may_have_escalated = machine.regions().contains_key(subject.as_str())
@@ -79,7 +77,7 @@ pub(super) fn is_paged_as_isolated(machine: &Machine, record: &IncidentRecord) -
             && *at >= record.began.log
             && it.failed.is_none()
     };
-    record.opening.cause == REGION_LOST
+    record.opening.cause == IncidentCause::RegionLost
         && (!(SHARED_PAGE_WITHIN..NOTICE_AGE_MAX).contains(&age)
             || matches!(link, Some(Link::Isolated { .. }))
             || machine.receipts().values().any(is_its_page))
@@ -88,7 +86,7 @@ pub(super) fn is_paged_as_isolated(machine: &Machine, record: &IncidentRecord) -
 /// Returns whether an open incident's page is due. That of a lost region first waits for the notice `isolated`.
 pub(crate) fn is_page_due(machine: &Machine, record: &IncidentRecord) -> bool {
     let link = machine.regions().get(record.opening.subject.as_str()).map(|it| it.link);
-    record.opening.cause != REGION_LOST
+    record.opening.cause != IncidentCause::RegionLost
         || matches!(link, Some(Link::Isolated { .. }))
         || machine.now().log.since(record.opened.log) >= SHARED_PAGE_WITHIN
 }
@@ -110,8 +108,7 @@ pub(super) fn as_follow_up(machine: &Machine, promotion: &Promotion, notice: Not
     // new request.
     let is_void = notice.key.event == NoticeEvent::Ended
         && matches!(promotion.state, State::Ended(PromotionOutcome::Void { .. }))
-        && is_automatic_failover(promotion)
-        && machine.has_cluster_version(INCIDENTS_SINCE);
+        && is_automatic_failover(promotion);
     let notice = match is_void {
         true => Notice { urgent: false, resolves: true, pager_key: notice.alert.clone(), ..notice },
         false => notice,

@@ -1,7 +1,8 @@
 //! The notices about a region that is cut off.
 
-use super::incidents::{REGION_LOST, current_page};
+use super::incidents::current_page;
 use crate::machine::{Machine, shares_lost_region_page};
+use crate::model::diagnosis::IncidentCause;
 use crate::model::notify::{Audience, ISOLATION_CRITICAL_AFTER, Notice, NoticeEvent, NoticeKey};
 use crate::model::promotion::Promotion;
 use crate::model::report::RegionRecord;
@@ -23,7 +24,7 @@ pub(super) fn isolation_notices(machine: &Machine, region: &RegionRecord) -> Vec
         return vec![notice]; // A region that only votes has no readers.
     }
     let record = machine.open_incident(name.as_str());
-    let has_paged = record.is_some_and(|it| it.opening.cause != REGION_LOST);
+    let has_paged = record.is_some_and(|it| it.opening.cause != IncidentCause::RegionLost);
     if let Some(record) = record.filter(|_| !has_paged) {
         let Notice { summary, command, link, .. } = current_page(machine, record);
         notice = Notice { summary, command, link, ..notice };

@@ -8,7 +8,6 @@ use crate::model::notify::{
     Driver, NOTICE_AGE_MAX, Notice, NoticeEvent, NoticeKey, Notify, PendingDelivery,
 };
 use crate::model::rules::{RuleChange, RuleDiff, RuleOutcome, RuleState};
-use crate::types::feature::REMOVAL_NOTICES_SINCE;
 use crate::types::name::Name;
 use crate::types::text::comma_list;
 
@@ -27,8 +26,7 @@ impl Machine {
         &self,
         rule: &'a RuleChange,
     ) -> impl Iterator<Item = (&'a Name, &'a Driver)> + use<'a> {
-        let is_applied = rule.state == RuleState::Ended(RuleOutcome::Applied)
-            && self.has_cluster_version(REMOVAL_NOTICES_SINCE);
+        let is_applied = rule.state == RuleState::Ended(RuleOutcome::Applied);
         let edits = match &rule.change {
             RuleDiff::Configuration { edits } if is_applied => &edits[..],
             _ => &[],

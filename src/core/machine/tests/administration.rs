@@ -27,9 +27,9 @@ fn approval(rule: RuleId) -> Command {
     Command::ApproveRules(ApproveRules { rule, reason: None, certificate: None })
 }
 
-fn upgrade(from: u32, to: u32) -> Command {
-    let change = RuleDiff::ClusterVersion { from, to };
-    Command::ProposeRules(ProposeRules { change, reason: Some("both are out".to_owned()) })
+fn drain(hours: u64) -> Command {
+    let change = RuleDiff::Drain { region: WEST.into(), span: Millis::mins(60 * hours) };
+    Command::ProposeRules(ProposeRules { change, reason: None })
 }
 
 fn prefer_leader_command(regions: &[&str]) -> Command {
@@ -38,20 +38,18 @@ fn prefer_leader_command(regions: &[&str]) -> Command {
 }
 
 #[test]
-fn upgrade_needs_two_users_before_new_commands_are_accepted() {
-    let mut world = World::at_version(1, Mode::Approve);
-    let early = world.propose_as("root", prefer_leader_command(&["eu-west-1"]));
-    assert_eq!(early, Err(Refusal::Version { needs: 2, has: 1 }));
-    let response = world.propose_as("ana", upgrade(1, 2));
+fn rule_change_needs_two_users() {
+    let mut world = World::running(Mode::Approve);
+    let response = world.propose_as("guest", drain(1));
     assert!(matches!(response, Err(Refusal::NotAllowed { .. })));
-    let response = world.propose_as("root", upgrade(1, 2));
+    let response = world.propose_as("root", drain(1));
     assert_eq!(response, Ok(Outcome::Rule { id: R1, people_missing: 1 }));
     let again = world.propose_as("root", approval(R1));
-    assert!(matches!(again, Err(Refusal::SamePersonRule { .. })), "a user counts only once");
-    assert_eq!(world.machine.cluster().unwrap().version, 1);
+    assert!(matches!(again, Err(Refusal::SamePerson { .. })), "a user counts only once");
+    assert!(world.machine.drains().is_empty());
     let agreed = world.propose_as("ben", approval(R1));
     assert_eq!(agreed, Ok(Outcome::Rule { id: R1, people_missing: 0 }));
-    assert_eq!(world.machine.cluster().unwrap().version, 2);
+    assert_eq!(world.machine.drains().len(), 1);
     assert_eq!(world.machine.rules()[&R1].state, RuleState::Ended(rules::RuleOutcome::Applied));
     assert_eq!(world.propose_as("root", prefer_leader_command(&["eu-west-1"])), Ok(Outcome::Done));
     assert_eq!(world.machine.leader_preference(), ["eu-west-1".into()]);
@@ -228,9 +226,9 @@ fn first_grant_after_a_restore_needs_the_longest_copy() {
 #[test]
 fn restore_keeps_the_start_of_the_audit_log() {
     let mut world = World::new(Mode::Approve);
-    for version in 1..40 {
+    for hours in 1..40 {
         world.now = world.now + Millis::days(31);
-        drop(world.propose_as("ben", upgrade(version, version + 1)));
+        drop(world.propose_as("guest", drain(hours)));
     }
     let start = world.machine.audit_start();
     assert!(start.end.seq > 0, "more than three years went by");
@@ -290,7 +288,7 @@ fn invalid_part_changes_nothing_and_a_restore_can_restart() {
         world.machine.restored().unwrap().progress,
         Progress::Arriving { next: 0, .. }
     ));
-    let response = world.propose_as("root", upgrade(1, 2));
+    let response = world.propose_as("root", drain(1));
     assert!(response.is_err(), "the cluster is not initialized yet");
 }
 

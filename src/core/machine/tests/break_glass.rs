@@ -54,7 +54,7 @@ fn break_glass_moves_a_lost_scope_and_needs_a_review() {
     let refusal = review(&mut world, "ben", id).unwrap_err();
     assert!(refusal.to_string().contains("was reviewed"));
     assert_eq!(
-        world.machine.with_cause(refusal).explanation(),
+        refusal.to_string(),
         "cannot review the use of break-glass in P-1: ben has already reviewed it"
     );
 }
@@ -64,7 +64,7 @@ fn ordinary_promotion_needs_no_review() {
     let mut world = World::running(Mode::Approve);
     let id = world.lose_holder_region();
     let refusal = review(&mut world, "ben", id).unwrap_err();
-    assert!(world.machine.with_cause(refusal).explanation().contains("did not use break-glass"));
+    assert!(refusal.to_string().contains("did not use break-glass"));
 }
 
 #[test]

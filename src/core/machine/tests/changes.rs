@@ -4,6 +4,8 @@
 use super::world::{World, warm};
 use crate::machine::decide::{self, MoveRequest, Requester};
 use crate::model::change::Change;
+use crate::model::checks::Check;
+use crate::model::checks::CheckResult;
 use crate::model::command::{Command, PauseScope, Unpause};
 use crate::model::decision::{Choice, Decision, Verdict};
 use crate::model::promotion::Kind;
@@ -69,7 +71,7 @@ fn build_world(scenario: &Scenario) -> World {
     if scenario.check_fails && !scenario.target_worker_down {
         world.worker_report_overrides.insert(target.clone(), |report| {
             for scope in report.scopes.values_mut() {
-                scope.checks.insert("C2".to_owned(), Verdict::No);
+                scope.set_check(Check::Digest, &CheckResult::Fail(String::new()));
             }
         });
     }

@@ -47,10 +47,3 @@ fn failed_promotion_does_not_end_its_competitor() {
     assert_eq!(world.machine.scopes()[&warm()].assigned, EAST.into());
     assert_eq!(world.machine.promotions()[&second].state, State::Waiting);
 }
-
-#[test]
-fn competing_promotion_keeps_waiting_before_the_upgrade() {
-    let mut world = World::running_at_version(1, Mode::Approve);
-    let (_, second) = complete_first_of_two_switchovers(&mut world);
-    assert_eq!(world.machine.promotions()[&second].state, State::Waiting);
-}

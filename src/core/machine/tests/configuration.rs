@@ -72,7 +72,7 @@ fn removing_an_approver_voids_their_promotion() {
     assert_eq!(void_fields(&world, waiting), ["people.ana"]);
     let refusal = world.approve("eve", waiting).unwrap_err();
     assert!(matches!(refusal, Refusal::Ended { .. }));
-    let shown = world.machine.with_cause(refusal).explanation();
+    let shown = refusal.to_string();
     assert!(shown.contains("is no longer allowed to approve"), "{shown}");
 }
 

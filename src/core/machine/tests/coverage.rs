@@ -4,19 +4,19 @@ use super::world::{EAST, WEST, World};
 use crate::model::change::Change;
 use crate::model::decision::{Choice, Decision, PredicateName, Verdict};
 use crate::model::promotion::Kind;
-use crate::model::report::{COVERS_PREFIX, WorkerReport};
+use crate::model::report::WorkerReport;
 use crate::model::scope::Mode;
 use crate::types::time::Millis;
 
 fn lacks_eth_feed(report: &mut WorkerReport) {
     for scope in report.scopes.values_mut() {
-        scope.checks.insert(format!("{COVERS_PREFIX}ETH/USD"), Verdict::Inconclusive);
+        scope.uncovered_symbols.push("ETH/USD".to_owned());
     }
 }
 
-fn checks_value(decision: &Decision) -> &str {
+fn checks_value(decision: &Decision) -> String {
     let found = decision.predicates.iter().find(|it| it.name == PredicateName::Checks);
-    &found.unwrap().value
+    found.unwrap().value.raw()
 }
 
 #[test]
@@ -46,12 +46,4 @@ fn failover_is_allowed_if_the_target_lacks_a_symbol() {
     assert_ne!(decision.choice, Choice::Refuse, "{:?}", decision.blocking().collect::<Vec<_>>());
     let checks = checks_value(&decision);
     assert!(checks.ends_with("no feed of ETH/USD"), "the missing symbol is still shown");
-}
-
-#[test]
-fn missing_symbol_blocks_nothing_before_the_upgrade() {
-    let mut world = World::running_at_version(1, Mode::Approve);
-    world.worker_report_overrides.insert(WEST.into(), lacks_eth_feed);
-    world.advance(Millis::secs(5));
-    assert_ne!(world.decide(Kind::Switchover, WEST, Some("ana")).choice, Choice::Refuse);
 }

@@ -11,6 +11,7 @@ use crate::model::report::{Answers, DiskState, FeedState, RegionReport, WorkerRe
 use crate::model::scope::Mode;
 use crate::model::severity::Severity;
 use crate::types::clock_offset::Offset;
+use crate::types::fact::clauses;
 use crate::types::link_stats::{Path, Reach};
 use crate::types::time::{Millis, WallTime};
 
@@ -52,7 +53,7 @@ fn venue_failure_is_local_in_one_region_and_outage_in_two() {
     assert_eq!(confirmed_classes(&world), NONE, "a brief feed failure is not an outage");
     world.advance(Millis::secs(20));
     assert_eq!(confirmed_classes(&world), ["provider_degraded_local kraken in us-east-1"]);
-    assert!(only_diagnosis(&world).evidence.contains(&"us-west-2 receives it".to_owned()));
+    assert!(clauses(only_diagnosis(&world).evidence).contains("us-west-2 receives it"));
     override_report(&mut world, WEST, feed_down);
     world.advance(Millis::secs(40));
     let outage = only_diagnosis(&world);
@@ -121,7 +122,7 @@ fn disk_faults_and_errors_degrade_a_region_without_failover() {
         ["slow_disk us-west-2"],
         "the slow disk explains the errors"
     );
-    let evidence = diagnose(&world.machine)[0].evidence.concat();
+    let evidence = clauses(&diagnose(&world.machine)[0].evidence);
     assert!(evidence.contains("300 of 1000 responses"), "{evidence}");
     assert_eq!(world.holder(), Some(EAST.into()));
 }
@@ -205,7 +206,7 @@ fn quarantined_clock_is_ignored_until_correct_for_a_minute() {
     world.clock_offsets_ms.clear();
     world.advance(Millis::secs(50));
     assert_eq!(quarantined_regions(&world), [EAST.into()]);
-    let evidence = only_diagnosis(&world).evidence.concat();
+    let evidence = clauses(&only_diagnosis(&world).evidence);
     assert!(evidence.contains("in quarantine until it has been right for 60 s"), "{evidence}");
     world.advance(Millis::secs(20));
     assert!(quarantined_regions(&world).is_empty() && diagnose(&world.machine).is_empty());
@@ -237,7 +238,10 @@ fn unreliable_observer_blocks_the_controller_but_not_users() {
         assert_eq!(lost.class, Class::RegionLost { region: EAST.into() });
         lost.doubt
     };
-    assert_eq!(doubt(&world).as_deref(), Some("the clock of us-west-2 is 1500 ms off"));
+    assert_eq!(
+        doubt(&world).map(|it| it.raw()).as_deref(),
+        Some("the clock of us-west-2 is 1500 ms off")
+    );
     assert_eq!(world.machine.promotions().len(), 0, "the controller requests no failover");
 
     let own = world.decide(Kind::Failover, EU, None);
@@ -254,7 +258,7 @@ fn unreliable_observer_blocks_the_controller_but_not_users() {
     override_reports(&mut world, [|_| {}, |report| report.stood_still = Millis::secs(3), |_| {}]);
     world.advance(Millis::secs(10));
     let stood = "the node in us-west-2 was suspended for 3.0 s within the last minute";
-    assert_eq!(doubt(&world).as_deref(), Some(stood));
+    assert_eq!(doubt(&world).map(|it| it.raw()).as_deref(), Some(stood));
     assert_eq!(world.machine.promotions().len(), 0);
 
     // Once the observing region is reliable again, the controller opens the request. A later suspension does not void
@@ -301,9 +305,10 @@ fn region_is_overloaded_only_if_slow_to_all_others() {
     override_reports(&mut world, [|_| {}, |r| r.stood_still = Millis(1500), |_| {}]);
     world.advance(Millis::secs(20));
     assert_eq!(confirmed_classes(&world), ["overloaded us-west-2"]);
-    assert!(only_diagnosis(&world).evidence.contains(
-        &"it was suspended for 1.5 s at once, and for 0 ms of the last minute".to_owned()
-    ));
+    assert!(
+        clauses(only_diagnosis(&world).evidence)
+            .contains("it was suspended for 1.5 s at once, and for 0 ms of the last minute")
+    );
 }
 
 #[test]

@@ -134,8 +134,14 @@ fn approval_covers_only_the_planned_moves_at_the_planned_time() {
         [(Kind::Switchover, WEST), (Kind::Switchover, "eu-west-1"), (Kind::Emergency, WEST)]
     {
         let reason = Some("drill R-1".to_owned());
-        let request =
-            RequestPromotion { kind, scope: warm(), from: None, to: to.into(), reason, plan: None };
+        let request = RequestPromotion {
+            kind,
+            scope: warm(),
+            from: None,
+            to: to.into(),
+            reason: reason.map(Into::into),
+            plan: None,
+        };
         assert_refused(
             world.propose(Actor::Controller, Command::RequestPromotion(request)).answer,
             "does not cover",

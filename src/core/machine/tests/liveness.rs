@@ -1,11 +1,11 @@
 //! Tests that a scope never gets stuck after outages, limits on the controller, clean releases or ended grants.
 
 use super::world::{EAST, WEST, World, promotion_request, warm};
-use crate::model::application::KEPT_UNTIL_NEXT_RUN;
 use crate::model::command::{Command, Deny};
 use crate::model::plan::Step;
 use crate::model::promotion::{Kind, PromotionId, PromotionOutcome, State, StepState};
 use crate::model::report::WorkerReport;
+use crate::model::scope::KeptUntil;
 use crate::model::scope::{Mode, ScopeId, Tier};
 use crate::types::time::Millis;
 
@@ -31,7 +31,7 @@ fn count_regrants(report: fn(&mut WorkerReport)) -> usize {
 fn outages_do_not_count_as_crashes() {
     assert_eq!(count_regrants(|_| ()), 3);
     assert_eq!(
-        count_regrants(|report| report.scopes.values_mut().for_each(|it| it.set_resumed())),
+        count_regrants(|report| report.scopes.values_mut().for_each(|it| it.has_resumed = true)),
         6
     );
 }
@@ -134,7 +134,7 @@ fn an_idle_job_is_switched_over_without_a_lease_once_it_is_approved() {
     let job = ScopeId::new(Tier::App, "report");
     let mut world = World::of(job.clone(), EAST, Mode::Approve);
     world.advance(Millis::secs(2));
-    world.machine.scopes.get_mut(&job).unwrap().kept_until = Some(KEPT_UNTIL_NEXT_RUN);
+    world.machine.scopes.get_mut(&job).unwrap().kept_until = Some(KeptUntil::NextRun);
     let id = world.switchover(WEST);
     world.advance(Millis::secs(5));
     assert_eq!(world.scope().assigned.as_str(), EAST);

@@ -33,10 +33,3 @@ fn empty_copy_of_a_young_scope_still_needs_an_emergency() {
     let loss = loss_of_empty_copy(&mut world, Millis::secs(60));
     assert_eq!(loss.span, world.machine.limits().behind_max);
 }
-
-#[test]
-fn older_cluster_version_states_the_loss_as_its_release_did() {
-    let mut world = World::at_version(1, Mode::Approve);
-    let loss = loss_of_empty_copy(&mut world, Millis::secs(60));
-    assert_eq!(loss.span.0, world.scope().last_known.as_ref().unwrap().sealed_at.0);
-}

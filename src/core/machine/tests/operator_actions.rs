@@ -3,7 +3,7 @@
 use super::world::{EAST, World, approve_command, config, promotion_request, warm};
 use crate::machine::diagnose::{Class, Diagnosis, diagnose};
 use crate::machine::notify::due::notices;
-use crate::model::command::{Command, CommandResult, Found, Initialize, OpenSession, Outcome};
+use crate::model::command::{Command, CommandResult, Initialize, OpenSession, Outcome};
 use crate::model::config::{CLUSTER_VERSION, ClusterId};
 use crate::model::notify::NoticeEvent;
 use crate::model::plan::Step;
@@ -56,21 +56,6 @@ fn open_second_process(world: &mut World, random: u64) -> CommandResult {
 
 fn confirmed_diagnoses(world: &World) -> Vec<Diagnosis> {
     diagnose(&world.machine).into_iter().filter(|found| found.confirmed).collect()
-}
-
-#[test]
-fn initialization_sets_the_version_in_the_same_commit() {
-    let mut world = World::new(Mode::Auto);
-    world.lose_the_cluster();
-    let cluster = Found { id: ClusterId(2), config: config(Mode::Auto) };
-    let mut initialize = |version| {
-        let command = Command::Initialize(Initialize { cluster: cluster.clone(), version });
-        world.propose(Actor::Node(1), command).answer
-    };
-    assert!(matches!(initialize(CLUSTER_VERSION + 1), Err(Refusal::Version { .. })));
-    assert_eq!(initialize(CLUSTER_VERSION), Ok(Outcome::Done));
-    assert!(matches!(initialize(CLUSTER_VERSION), Err(Refusal::AlreadyFounded { .. })));
-    assert_eq!(world.machine.cluster().unwrap().version, CLUSTER_VERSION);
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! Pins the English text that `apply` hashes into the audit chain. Nodes of two releases must write the
-//! same text, or their states diverge during an upgrade.
+//! Pins the English text that `apply` hashes into the audit chain. Nodes of one cluster version must write
+//! the same text, or their states diverge.
 //!
 //! Every audit entry of every scripted test must have a line in `sentences.txt`, with its numbers and
 //! hashes masked. `CRYPTORUN_GOLDEN=write` appends the missing lines. A reworded sentence therefore shows

@@ -2,7 +2,7 @@
 
 use super::configuration::{config, edits, propose_edits};
 use super::world::{self, WEST, World, assert_refused, warm};
-use crate::model::command::{Command, Found, Initialize, Outcome, codec};
+use crate::model::command::{Command, Initialize, Outcome};
 use crate::model::config::market::{Assignment, Listing};
 use crate::model::config::{CLUSTER_VERSION, ClusterConfig, ClusterId, RegionConfig};
 use crate::model::refusal::Refusal;
@@ -39,27 +39,6 @@ fn an_approved_symbol_reaches_every_region_and_moves_no_lease() {
     }
     world.advance(Millis::secs(30));
     assert_eq!((world.scope().highest, world.holder()), (token, Some("us-east-1".into())));
-}
-
-#[test]
-fn configuring_symbols_requires_cluster_version_4() {
-    let mut world = World::running_at_version(3, Mode::Approve);
-    let edits =
-        edits(&world, |config| drop(config.market.scopes.insert(warm(), listing(&["BTC/USD"]))));
-    assert_eq!(
-        propose_edits(&mut world, "root", edits),
-        Err(Refusal::Version { needs: 4, has: 3 })
-    );
-    assert_eq!(Assignment::of(&world.machine, &"us-east-1".into()), None);
-}
-
-#[test]
-fn a_configuration_with_symbols_survives_the_log_encoding() {
-    let mut config = world::config(Mode::Approve);
-    config.market.scopes.insert(warm(), listing(&["BTC/USD"]));
-    config.market.maps.insert("okx".into(), [("USD".into(), "USDC".into())].into());
-    let command = Command::Found(Found { id: ClusterId(1), config });
-    assert_eq!(codec::decode(&codec::encode(&command).unwrap()).unwrap(), command);
 }
 
 #[test]
@@ -128,8 +107,7 @@ fn a_new_cluster_adopts_the_workers_data_under_a_higher_token() {
     let (token, written) = (world.scope().highest, world.workers[WEST].end.seq);
 
     world.lose_the_cluster();
-    let cluster = Found { id: ClusterId(2), config: world::config(Mode::Approve) };
-    let init = Initialize { cluster, version: CLUSTER_VERSION };
+    let init = Initialize { id: ClusterId(2), config: world::config(Mode::Approve), key: None };
     world.propose(Actor::Node(1), Command::Initialize(init)).answer.unwrap();
     world.advance(Millis::secs(30));
     assert_eq!(world.holder(), None);

@@ -12,6 +12,7 @@ use crate::model::report::{ScopeReport, WorkerReport};
 use crate::model::scope::Mode;
 use crate::model::severity::Severity;
 use crate::model::users::Actor;
+use crate::types::fact::clauses;
 use crate::types::time::Millis;
 
 fn scope_report(report: &mut WorkerReport) -> &mut ScopeReport {
@@ -21,11 +22,9 @@ fn scope_report(report: &mut WorkerReport) -> &mut ScopeReport {
 fn set_check_result(report: &mut WorkerReport, check: Check, result: CheckResult) {
     let scope = scope_report(report);
     scope.set_check(check, &result);
-    scope.set_validation_progress(ValidationProgress {
-        validation_round_number: u64::MAX,
-        is_current: true,
-    });
-    scope.set_cache_token(scope.token);
+    scope.validation =
+        Some(ValidationProgress { validation_round_number: u64::MAX, is_current: true });
+    scope.cache_token = Some(scope.token);
 }
 
 fn report_passing_check(it: &mut WorkerReport) {
@@ -50,15 +49,13 @@ fn cannot_write(it: &mut WorkerReport) {
 
 fn never_finishes_a_round(it: &mut WorkerReport) {
     report_passing_check(it);
-    scope_report(it).set_validation_progress(ValidationProgress {
-        validation_round_number: 0,
-        is_current: true,
-    });
+    scope_report(it).validation =
+        Some(ValidationProgress { validation_round_number: 0, is_current: true });
 }
 
 fn keeps_its_cache(it: &mut WorkerReport) {
     report_passing_check(it);
-    scope_report(it).set_cache_token("0.0".parse().unwrap());
+    scope_report(it).cache_token = Some("0.0".parse().unwrap());
 }
 
 /// Returns a healthy world in which `edit` modifies the reports of the worker in `region`.
@@ -186,7 +183,7 @@ fn read_only_holder_is_diagnosed_and_allows_immediate_failover() {
     let world = world_with_report(Mode::Approve, EAST, cannot_write);
     let degraded = Class::HolderDegraded { scope: warm(), region: EAST.into() };
     let found = diagnose(&world.machine).into_iter().find(|found| found.class == degraded);
-    assert_eq!(found.unwrap().evidence, ["w-us-east-1 cannot write: the disk is full"]);
+    assert_eq!(clauses(found.unwrap().evidence), "w-us-east-1 cannot write: the disk is full");
     assert_ne!(choice(&world, Kind::Failover), Choice::Refuse);
 }
 
@@ -212,10 +209,8 @@ fn only_the_worker_itself_can_audit_a_known_data_change() {
 fn region_is_verified_only_by_a_current_matching_validation() {
     fn was_cut_off(it: &mut WorkerReport) {
         report_passing_check(it);
-        scope_report(it).set_validation_progress(ValidationProgress {
-            validation_round_number: 0,
-            is_current: false,
-        });
+        scope_report(it).validation =
+            Some(ValidationProgress { validation_round_number: 0, is_current: false });
     }
     let verified = |edit| {
         are_copies_verified(&world_with_report(Mode::Approve, WEST, edit).machine, &WEST.into())
@@ -250,7 +245,7 @@ fn gap_in_both_replicas_is_blamed_on_the_holder() {
 fn a_check_that_keeps_failing_after_a_split_brain_pages() {
     let world = world_with_report(Mode::Approve, WEST, |it| {
         report_digest_mismatch(it);
-        scope_report(it).set_escalated();
+        scope_report(it).is_escalated = true;
     });
     assert_eq!(failed_checks(&world), [(WEST.to_owned(), Severity::Page)]);
 }
@@ -262,7 +257,7 @@ fn replica_with_a_foreign_log_neither_blocks_nor_delays_a_move() {
         for copy in report.scopes.values_mut() {
             (copy.highest.epoch, copy.token, copy.end.seq, copy.sealed) =
                 (18, Default::default(), 9_000, None);
-            copy.set_excluded();
+            copy.is_excluded = true;
         }
     });
     world.advance(Millis::secs(3));

@@ -10,8 +10,8 @@ use crate::machine::Machine;
 use crate::machine::decide::{self, MoveRequest};
 use crate::machine::diagnose::diagnose;
 use crate::model::command::{
-    Approve, ApproveRules, Command, CommandResult, EndSession, Found, Initialize,
-    NotificationResult, Outcome, ProposeRules, Release, Report, RequestPromotion, SetLink,
+    Approve, ApproveRules, Command, CommandResult, EndSession, Initialize, NotificationResult,
+    Outcome, ProposeRules, Release, Report, RequestPromotion, SetLink,
 };
 use crate::model::config::{CLUSTER_VERSION, ClusterConfig, ClusterId, Limits, RegionConfig};
 use crate::model::decision::Decision;
@@ -43,7 +43,7 @@ pub(crate) fn warm() -> ScopeId {
 
 /// Returns the command that requests a promotion of `warm/global`.
 pub(crate) fn promotion_request(kind: Kind, to: &str, reason: Option<&str>) -> Command {
-    let (scope, to, reason) = (warm(), to.into(), reason.map(str::to_owned));
+    let (scope, to, reason) = (warm(), to.into(), reason.map(Into::into));
     Command::RequestPromotion(RequestPromotion { kind, scope, from: None, to, reason, plan: None })
 }
 
@@ -148,14 +148,9 @@ pub(crate) fn config(mode: Mode) -> ClusterConfig {
 }
 
 impl World {
-    /// Returns a world whose cluster has just been initialized, at the version of every new cluster.
+    /// Returns a world whose cluster has just been initialized.
     pub fn new(mode: Mode) -> Self {
-        Self::at_version(CLUSTER_VERSION, mode)
-    }
-
-    /// Works like [`Self::new`], for a test whose subject is an older cluster version.
-    pub fn at_version(version: u32, mode: Mode) -> Self {
-        Self::initialize(warm(), config(mode), version)
+        Self::initialize(warm(), config(mode))
     }
 
     /// Returns a world whose workers keep the given scope instead of `warm/global`.
@@ -165,10 +160,10 @@ impl World {
             let primary = primary.into();
             config.scopes.insert(id.clone(), ScopePolicy { primary, ..policy });
         }
-        Self::initialize(id, config, CLUSTER_VERSION)
+        Self::initialize(id, config)
     }
 
-    fn initialize(scope_id: ScopeId, config: ClusterConfig, version: u32) -> Self {
+    fn initialize(scope_id: ScopeId, config: ClusterConfig) -> Self {
         let mut world = Self {
             machine: Machine::default(),
             scope_id,
@@ -191,19 +186,14 @@ impl World {
             stuck_watermark: None,
             merge_outcome: End::Settled { fates: Fates::default(), trades: 0, at: Position::START },
         };
-        let init = Initialize { cluster: Found { id: ClusterId(1), config }, version };
+        let init = Initialize { id: ClusterId(1), config, key: None };
         world.propose(Actor::Node(1), Command::Initialize(init)).answer.unwrap();
         world
     }
 
     /// Returns a world in which the scope has a holder and all replicas are caught up.
     pub fn running(mode: Mode) -> Self {
-        Self::running_at_version(CLUSTER_VERSION, mode)
-    }
-
-    /// Works like [`Self::running`], for a test whose subject is an older cluster version.
-    pub fn running_at_version(version: u32, mode: Mode) -> Self {
-        let mut world = Self::at_version(version, mode);
+        let mut world = Self::new(mode);
         world.advance(Millis::secs(90));
         world
     }
@@ -226,7 +216,7 @@ impl World {
             scope: self.scope_id.clone(),
             from: None,
             to: to.into(),
-            reason: Some("nearer".to_owned()),
+            reason: Some("nearer".into()),
             plan: None,
         };
         match self.run_as_user("ana", Command::RequestPromotion(request)) {
@@ -354,7 +344,7 @@ impl World {
         let (conditions, timers) = Default::default();
         let local = LocalView { region: EAST.into(), wall: self.wall(), conditions, timers };
         let found = incidents(&self.machine, &diagnose(&self.machine), &local);
-        found.into_iter().map(|it| it.cause).collect()
+        found.into_iter().map(|it| it.cause.to_string()).collect()
     }
 
     /// Proposes a node's report of which regions it reaches.

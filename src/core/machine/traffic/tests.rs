@@ -87,7 +87,7 @@ fn failing_driver_is_retried_without_blocking_the_promotion() {
     let StepState::Done { note } = redirect_state(&world, id) else {
         panic!("the redirect step did not finish")
     };
-    assert_eq!(note, "not following yet: dns: no such zone");
+    assert_eq!(note.raw(), "not following yet: dns: no such zone");
     assert_eq!(due(&world).len(), 1, "the call stays due until it succeeds");
     let audited = world.machine.audit().values().any(|entry| entry.action == "redirect");
     assert!(audited, "the redirect is audited");
@@ -149,7 +149,10 @@ fn driver_that_may_refuse_is_asked_before_the_move() {
     world.advance(Millis::secs(10));
     assert_eq!(world.machine.scopes()[&warm()].assigned.as_str(), WEST);
     let note = world.machine.promotions()[&id].step(Step::Preflight).unwrap().state.clone();
-    assert!(matches!(&note, StepState::Done { note } if !note.contains("did not say")), "{note:?}");
+    assert!(
+        matches!(&note, StepState::Done { note } if !note.raw().contains("did not say")),
+        "{note:?}"
+    );
 }
 
 #[test]
@@ -185,7 +188,7 @@ fn unresponsive_driver_blocks_a_switchover_but_not_a_failover() {
 
 fn rollback_reason(world: &World, id: PromotionId) -> String {
     match &world.machine.promotions()[&id].state {
-        State::Ended(promotion::PromotionOutcome::RolledBack { why }) => why.clone(),
+        State::Ended(promotion::PromotionOutcome::RolledBack { why }) => why.raw(),
         other => panic!("{id} is {other:?}"),
     }
 }

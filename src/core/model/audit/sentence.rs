@@ -3,8 +3,14 @@
 //! The state machine writes the text and reports parse it. An entry outlives the promotion's record by years, so its
 //! text must be self-contained. Both directions are in this file so that they stay consistent.
 
+use crate::model::command::Command;
 use crate::model::decision::Decision;
+use crate::model::decision::Predicate;
+use crate::model::promotion::PromotionOutcome;
+use crate::model::promotion::Reason;
 use crate::model::promotion::{Kind, Promotion};
+use crate::model::refusal::Refusal;
+use crate::model::rules::RuleOutcome;
 use crate::model::scope::ScopeId;
 use crate::types::parse::ParseError;
 use crate::types::region::RegionName;
@@ -16,14 +22,40 @@ use std::str::FromStr;
 /// Separates the conditions in an `evidence` entry, and never occurs inside a condition.
 const SEPARATOR: &str = " | ";
 
+/// A fact that enters the text of an audit entry.
+#[derive(Clone, Copy)]
+pub enum AuditFact<'a> {
+    Refusal(&'a Command, &'a Refusal),
+    Condition(&'a Predicate),
+    PromotionEnd(&'a PromotionOutcome),
+    RuleEnd(&'a RuleOutcome),
+}
+
+/// Renders the facts of audit entries. Only the replay of an earlier release's log needs another wording than
+/// [`describe`], because it must arrive at that release's hashes.
+pub type Wording = fn(AuditFact<'_>) -> String;
+
+pub fn describe(fact: AuditFact<'_>) -> String {
+    match fact {
+        AuditFact::Refusal(_, refusal) => refusal.to_string(),
+        AuditFact::Condition(Predicate {
+            verdict, name, value, threshold, source, hard, ..
+        }) => {
+            let soft = if *hard { "" } else { "; shown only" };
+            format!("{verdict} {name}: {value}, needs {threshold} ({source}{soft})")
+        }
+        AuditFact::PromotionEnd(outcome) => outcome.cause(),
+        AuditFact::RuleEnd(outcome) => outcome.to_string(),
+    }
+}
+
 /// Formats the detail of an `evidence` entry: the evaluated move, then each condition with its verdict, value and
 /// source. The promotion stores the hash of this text.
-pub fn evidence(decision: &Decision) -> String {
+pub fn evidence(decision: &Decision, wording: Wording) -> String {
     let Decision { kind, scope, from, to, predicates, .. } = decision;
     let mut text = format!("{kind} {scope} {from} -> {to}");
     for predicate in predicates {
-        let soft = if predicate.hard { "" } else { "; shown only" };
-        let line = format!("{} {predicate} ({}{soft})", predicate.verdict, predicate.source);
+        let line = wording(AuditFact::Condition(predicate));
         text.push_str(SEPARATOR);
         text.push_str(&line.replace(SEPARATOR, " "));
     }
@@ -62,7 +94,7 @@ impl RequestSummary {
             scope: p.scope.clone(),
             from: p.from.clone(),
             to: p.to.clone(),
-            reason: raw_reason(&p.reason).to_owned(),
+            reason: p.reason.as_ref().map_or("none given".to_owned(), Reason::raw),
             plan: p.bound.plan.short(),
             loss: p.loss.audit_text(&p.scope),
             evidence: p.evidence.short(),

@@ -78,7 +78,7 @@ fn difference(old: &[u8], new: &[u8]) -> Option<Vec<u8>> {
     Some(changes)
 }
 
-fn patched(mut bytes: Vec<u8>, mut changes: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn patched(mut bytes: Vec<u8>, mut changes: &[u8]) -> Option<Vec<u8>> {
     let mut at = 0;
     while let [unchanged, length, rest @ ..] = changes {
         let new;

@@ -21,13 +21,6 @@ pub struct Sign {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct InitializeSigned {
-    pub init: Initialize,
-    /// The signing key of the admin who sends the command.
-    pub key: PublicKey,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OfferKey {
     pub key: PublicKey,
 }

@@ -2,6 +2,7 @@
 
 use super::ClusterConfig;
 use super::edit::{Edit, Placement, Ruling};
+use crate::model::refusal::Problem;
 use crate::model::users::{OperatorId, Person, Role};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -113,15 +114,16 @@ impl ClusterConfig {
         messages
     }
 
-    /// Returns a message for each multi-region scope that needs more approvers than exist, and so could never be moved.
-    pub fn unmovable_scopes(&self) -> Vec<String> {
+    /// Returns a problem for each multi-region scope that needs more approvers than exist, and so could never be moved.
+    pub fn unmovable_scopes(&self) -> Vec<Problem> {
         let moves = self.scopes.iter().filter(|(_, policy)| policy.members.len() > 1);
         let stuck = moves.filter_map(|(id, policy)| {
             let qualified = |person: &&Person| person.has_role(Role::Approver, Some(id), None);
             let qualified = self.human_users().filter(qualified).count();
-            (qualified < policy.people as usize).then(|| {
-                let needs = policy.people;
-                format!("{qualified} may approve for {id}, which needs {needs} people: it could never be moved")
+            (qualified < policy.people as usize).then(|| Problem::Unmovable {
+                scope: id.clone(),
+                approvers: qualified,
+                needs: policy.people,
             })
         });
         stuck.collect()
@@ -135,20 +137,15 @@ impl ClusterConfig {
 
     /// Returns why no user could change this configuration again, if it has no global admin or too few global
     /// approvers.
-    pub fn lockout_reason(&self) -> Option<String> {
+    pub fn lockout_reason(&self) -> Option<Problem> {
         let qualified =
             |role| self.human_users().filter(|person| person.has_global_role(role)).count();
         let (approvers, needed) = (qualified(Role::Approver), self.approvals_for_rule_change());
         if qualified(Role::Admin) == 0 {
-            return Some(
-                "nobody would be admin everywhere: nothing could be changed again".to_owned(),
-            );
+            return Some(Problem::NoAdmin);
         }
-        (approvers < needed as usize).then(|| {
-            format!(
-                "{approvers} would be approvers everywhere, and changing this again takes {needed}"
-            )
-        })
+        (approvers < needed as usize)
+            .then_some(Problem::TooFewApprovers { approvers, needs: needed })
     }
 
     /// Returns the configured users without the services, which cannot approve.

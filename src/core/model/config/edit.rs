@@ -9,9 +9,6 @@ use super::{ClusterConfig, Limits, RegionConfig};
 use crate::model::notify::{Driver, Notify, OnSilence, Way};
 use crate::model::scope::{Mode, PartitionWrites, ScopeId, ScopePolicy};
 use crate::model::users::{Grant, OperatorId, Person};
-use crate::types::feature::{
-    APPLICATIONS_SINCE, BACKUP_ROLE_SINCE, LIVENESS_SINCE, MARKET_SINCE, RETENTION_SINCE,
-};
 use crate::types::name::Name;
 use crate::types::region::RegionName;
 use crate::types::text::comma_list;
@@ -159,18 +156,22 @@ pub enum Edit {
 }
 
 /// The reason why an edit does not fit the configuration.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum EditError {
     /// The setting at this path does not have the old value that the edit expects.
-    #[error("{0} is not what it was")]
+    #[error(
+        "the setting `{0}` has changed since this request was prepared, so start again from `cryptorun config show`"
+    )]
     Outdated(String),
-    #[error("scopes.{0}.members: its data may not leave {1}")]
+    #[error(
+        "the `residency` setting of {0} restricts its data to {1}, so no other region may store it"
+    )]
     LeavesResidency(ScopeId, RegionName),
-    #[error("scopes.{0} is there, and a scope is not taken away")]
+    #[error("the scope {0} already exists, and this change cannot replace it")]
     ScopeExists(ScopeId),
-    #[error("scopes.{0}.members names {1}, which is no region")]
+    #[error("scopes.{0}.members names {1}, which is not a configured region")]
     UnknownMember(ScopeId, RegionName),
-    #[error("scopes.{0} is at home in {1}, which is not among its members")]
+    #[error("scopes.{0}.members must include the scope's primary region, {1}")]
     HomeNotMember(ScopeId, RegionName),
 }
 
@@ -195,36 +196,6 @@ impl Edit {
             Self::Retention { ref mut was, ref mut becomes, .. } => swap(was, becomes),
         }
         self
-    }
-
-    /// Returns the first cluster version that has this edit.
-    pub fn min_cluster_version(&self) -> u32 {
-        match self {
-            Self::Detection { .. } => LIVENESS_SINCE,
-            Self::Retention { .. } => RETENTION_SINCE,
-            Self::Person { becomes: Some(it), .. } if it.has_backup_role() => BACKUP_ROLE_SINCE,
-            Self::Notify { was, becomes } => {
-                was.min_cluster_version().max(becomes.min_cluster_version()).max(2)
-            }
-            Self::Services { .. } => APPLICATIONS_SINCE,
-            Self::NewScope { id, .. } if id.is_application() => APPLICATIONS_SINCE,
-            Self::Person { becomes: Some(it), .. } if it.has_app_tier_grant() => APPLICATIONS_SINCE,
-            Self::Person { .. }
-            | Self::Scope { .. }
-            | Self::Limits { .. }
-            | Self::Traffic { .. }
-            | Self::Aliases { .. } => 2,
-            Self::NewScope { .. } => 3,
-            Self::Listing { was, becomes, .. } => was
-                .iter()
-                .chain(becomes)
-                .map(Listing::min_cluster_version)
-                .fold(MARKET_SINCE, u32::max),
-            Self::RetireScope { .. }
-            | Self::SymbolMaps { .. }
-            | Self::Region { .. }
-            | Self::Placement { .. } => MARKET_SINCE,
-        }
     }
 
     /// Applies the edit, if the configuration has the old value that the edit expects.

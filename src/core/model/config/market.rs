@@ -5,7 +5,6 @@
 use super::ClusterId;
 use crate::model::scope::{ScopeId, Tier};
 use crate::model::universe::{UniverseRule, UniverseSpan, UniverseTask};
-use crate::types::feature::{MARKET_SINCE, UNIVERSE_SINCE};
 use crate::types::region::RegionName;
 use crate::types::symbol::{Symbol, SymbolError};
 use crate::types::time::Millis;
@@ -43,8 +42,7 @@ impl Market {
 }
 
 /// The data of one warm or cold scope.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(remote = "Self")]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Listing {
     /// Trading pairs, such as `BTC/USD`, which are followed whatever `rule` selects.
@@ -66,14 +64,6 @@ pub struct Listing {
 }
 
 impl Listing {
-    /// Returns the first cluster version that can store this listing.
-    pub fn min_cluster_version(&self) -> u32 {
-        match self.rule.is_some() || self.lookback.is_some() || self.liquidity {
-            true => UNIVERSE_SINCE,
-            false => MARKET_SINCE,
-        }
-    }
-
     /// Returns the entries of the key `symbols`: the names, then the patterns.
     pub fn symbol_entries(&self) -> Vec<String> {
         let patterns = self.rule.iter().flat_map(|rule| &rule.patterns).map(ToString::to_string);

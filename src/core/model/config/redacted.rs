@@ -235,7 +235,7 @@ mod tests {
             opened: Stamp::default(),
             expires: None,
             people_needed: 2,
-            approvals: BTreeMap::new(),
+            approvals: Default::default(),
             state: RuleState::Waiting,
             ended: None,
         }

@@ -38,7 +38,7 @@ pub enum EntryBasis {
     Recovery,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum ChainError {
     #[error("roster entry {0} is malformed")]
     Malformed(u64),

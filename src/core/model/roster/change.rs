@@ -3,10 +3,12 @@
 use super::listed::Listed;
 use super::{Roster, RosterSettings, RosterUser};
 use crate::model::config::edit::format_duration;
-use crate::model::refusal::{Refusal, invalid};
+use crate::model::refusal::Operation;
+use crate::model::refusal::Problem;
+use crate::model::refusal::Refusal;
 use crate::model::session::split_worker_name;
+use crate::model::users::Actor;
 use crate::model::users::{OperatorId, Role};
-use crate::types::feature::{COMPLETE_ROSTER_SINCE, SIGNED_APPROVALS_SINCE};
 use crate::types::ssh::PublicKey;
 use crate::types::text::comma_list;
 use crate::types::time::Millis;
@@ -70,23 +72,13 @@ impl RosterChange {
         }
     }
 
-    /// Returns the first cluster version that has this change.
-    pub fn min_cluster_version(&self) -> u32 {
-        match self {
-            Self::Complete | Self::AddWorker { .. } | Self::RemoveWorker { .. } => {
-                COMPLETE_ROSTER_SINCE
-            }
-            _ => SIGNED_APPROVALS_SINCE,
-        }
-    }
-
     /// Returns whether this change creates the first entry.
     pub fn is_first(&self) -> bool {
         matches!(self, Self::Start { .. } | Self::Found { .. })
     }
 
-    /// Applies the change, which the user `by` has requested. A new user's roles are left empty.
-    pub(crate) fn apply(&self, roster: &mut Roster, by: &OperatorId) -> Result<(), Refusal> {
+    /// Applies the change, which `by` has requested. A new user's roles are left empty.
+    pub(crate) fn apply(&self, roster: &mut Roster, by: &Actor) -> Result<(), Refusal> {
         match self {
             Self::Start { keys } => {
                 keys.iter().try_for_each(|(user, key)| add_key(roster, user, key))
@@ -94,53 +86,61 @@ impl RosterChange {
             Self::Found { user, key } | Self::AddKey { user, key } => add_key(roster, user, key),
             Self::RemoveKey { user, key } => {
                 let was_known = roster.users.get_mut(user).is_some_and(|it| it.keys.remove(key));
-                require(was_known, || format!("{user} has no key {}", key.fingerprint()))
+                require(
+                    was_known,
+                    Problem::NoSuchKey { user: user.clone(), fingerprint: key.fingerprint() },
+                )
             }
             Self::Suspend { user } => {
-                require(user != by, || "another admin must suspend you".to_owned())?;
-                let earlier = roster.suspended.insert(user.clone(), by.clone());
-                require(earlier.is_none(), || format!("{user} is already suspended"))
+                let by = OperatorId::of(by)
+                    .filter(|by| by != user)
+                    .ok_or_else(|| refusal(Problem::OwnSuspension))?;
+                let earlier = roster.suspended.insert(user.clone(), by);
+                require(earlier.is_none(), Problem::Suspended { user: user.clone() })
             }
-            Self::Reinstate { user } => require(roster.suspended.remove(user).is_some(), || {
-                format!("{user} is not suspended")
-            }),
+            Self::Reinstate { user } => require(
+                roster.suspended.remove(user).is_some(),
+                Problem::NotSuspended { user: user.clone() },
+            ),
             Self::Recover { lost, user, key, .. } => {
-                require(roster.owner(key).is_none(), || "a recovery needs a new key".to_owned())?;
+                require(roster.owner(key).is_none(), Problem::KnownRecoveryKey)?;
                 let earlier = roster.users.remove(lost);
-                let roles =
-                    earlier.ok_or_else(|| refusal(format!("{lost} is not in the roster")))?.roles;
+                let roles = earlier
+                    .ok_or_else(|| refusal(Problem::NotEnrolled { user: lost.clone() }))?
+                    .roles;
                 roster.suspended.remove(lost);
                 roster.remove_keyless(user);
                 let successor = RosterUser { roles, ..RosterUser::default() };
                 let is_new = roster.users.insert(user.clone(), successor).is_none();
-                require(is_new, || {
-                    format!("{user} already has keys, and cannot also replace {lost}")
-                })?;
+                require(
+                    is_new,
+                    Problem::SuccessorHasKeys { user: user.clone(), lost: lost.clone() },
+                )?;
                 add_key(roster, user, key)
             }
             Self::Settings { was, becomes } => {
-                require(roster.settings == *was, || "the settings have changed".to_owned())?;
-                require(was != becomes, || "nothing would change".to_owned())?;
+                require(roster.settings == *was, Problem::SettingsChanged)?;
+                require(was != becomes, Problem::NoChange)?;
                 roster.settings = becomes.clone();
                 becomes.validate()
             }
             Self::Complete => {
                 let earlier = roster.listed.replace(Listed::default());
-                require(earlier.is_none(), || "it is already complete".to_owned())
+                require(earlier.is_none(), Problem::Complete)
             }
             Self::AddWorker { worker, key } => {
-                key.validate().map_err(|error| refusal(error.to_string()))?;
-                require(split_worker_name(worker).0.is_some(), || {
-                    "a worker is named by its region and id, such as us-east-1/w2".to_owned()
-                })?;
+                validate_key(key)?;
+                require(split_worker_name(worker).0.is_some(), Problem::WorkerName)?;
                 let earlier = workers(roster)?.insert(worker.clone(), key.clone());
-                require(earlier.as_ref() != Some(key), || format!("{worker} is already listed"))
+                require(
+                    earlier.as_ref() != Some(key),
+                    Problem::WorkerListed { worker: worker.clone() },
+                )
             }
-            Self::RemoveWorker { worker } => {
-                require(workers(roster)?.remove(worker).is_some(), || {
-                    format!("{worker} is not listed")
-                })
-            }
+            Self::RemoveWorker { worker } => require(
+                workers(roster)?.remove(worker).is_some(),
+                Problem::WorkerNotListed { worker: worker.clone() },
+            ),
         }
     }
 }
@@ -204,15 +204,13 @@ impl RosterSettings {
     }
 
     fn validate(&self) -> Result<(), Refusal> {
-        require((RECOVERY_DELAY_MIN..=RECOVERY_DELAY_MAX).contains(&self.recovery_delay), || {
-            let [least, most] = [RECOVERY_DELAY_MIN, RECOVERY_DELAY_MAX].map(format_duration);
-            format!("the recovery delay must be from {least} to {most}")
-        })?;
+        require(
+            (RECOVERY_DELAY_MIN..=RECOVERY_DELAY_MAX).contains(&self.recovery_delay),
+            Problem::RecoveryDelay,
+        )?;
         let is_valid =
             |page: &String| page.len() <= APPROVAL_PAGE_BYTES_MAX && self.approval_site().is_some();
-        require(self.approval_page.as_ref().is_none_or(is_valid), || {
-            "the approval page must be a host name without a path, such as https://approve.example.org".to_owned()
-        })
+        require(self.approval_page.as_ref().is_none_or(is_valid), Problem::ApprovalPage)
     }
 }
 
@@ -220,29 +218,34 @@ fn workers(roster: &mut Roster) -> Result<&mut BTreeMap<String, PublicKey>, Refu
     let is_binding = roster.binds_each_user();
     match &mut roster.listed {
         Some(listed) if is_binding => Ok(&mut listed.workers),
-        Some(_) => Err(refusal("every worker is admitted until a second approver has a key")),
-        None => Err(refusal("it names no workers yet; first run: cryptorun roster enable")),
+        Some(_) => Err(refusal(Problem::EveryWorkerAdmitted)),
+        None => Err(refusal(Problem::Incomplete)),
     }
 }
 
 fn add_key(roster: &mut Roster, user: &OperatorId, key: &PublicKey) -> Result<(), Refusal> {
-    key.validate().map_err(|error| refusal(error.to_string()))?;
-    require(!user.is_service(), || format!("{user} is a service, and services cannot approve"))?;
+    validate_key(key)?;
+    require(!user.is_service(), Problem::ServiceKey { user: user.clone() })?;
     if let Some(owner) = roster.owner(key) {
-        return Err(refusal(format!("{owner} already has the key {}", key.fingerprint())));
+        return Err(refusal(Problem::KeyTaken {
+            owner: owner.clone(),
+            fingerprint: key.fingerprint(),
+        }));
     }
     let keys = &mut roster.users.entry(user.clone()).or_default().keys;
     keys.insert(key.clone());
-    require(keys.len() <= KEYS_PER_USER_MAX, || {
-        format!("{user} already has {KEYS_PER_USER_MAX} keys; first run: cryptorun user remove-key")
-    })
+    require(keys.len() <= KEYS_PER_USER_MAX, Problem::TooManyKeys { user: user.clone() })
 }
 
 /// Returns the refusal of a change to the roster.
-pub(crate) fn refusal(why: impl Into<String>) -> Refusal {
-    invalid("roster", why)
+pub(crate) fn refusal(why: Problem) -> Refusal {
+    Operation::ChangeRoster.refuse(why)
 }
 
-pub(crate) fn require(holds: bool, why: impl FnOnce() -> String) -> Result<(), Refusal> {
-    if holds { Ok(()) } else { Err(refusal(why())) }
+pub(crate) fn require(holds: bool, why: Problem) -> Result<(), Refusal> {
+    Operation::ChangeRoster.require(holds, why)
+}
+
+pub(crate) fn validate_key(key: &PublicKey) -> Result<(), Refusal> {
+    key.validate().map_err(|error| refusal(Problem::Key { error }))
 }

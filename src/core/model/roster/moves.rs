@@ -28,7 +28,7 @@ pub struct MoveProof {
 }
 
 /// The reason why a move is not proven.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum MoveError {
     #[error("no signed approval was presented")]
     Unsigned,

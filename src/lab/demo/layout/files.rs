@@ -92,7 +92,6 @@ impl Lab {
                 "  app/{SERVICE}: {{ primary: us-east-1, services: [{SERVICE}] }}\n"
             ));
         }
-        // Earlier releases do not know the key.
         let signed = if options.signed_approvals { "signed_approvals: true\n" } else { "" };
         format!(
             "cluster: {CLUSTER}\n{signed}profile: {profile}\nrtt: {rtt}ms\nregions:\n{regions}people:\n  \
@@ -153,10 +152,9 @@ impl Lab {
             .collect();
         // The simulator applies its rate limits per client name.
         let client = format!("?client={}", site.name);
-        let rest_client = if options.is_old_release { "" } else { &client };
         let venue_yaml = |(name, path): (&str, &str)| {
             format!(
-                "  {name}:\n    ws: \"ws://{}/{path}{client}\"\n    rest: \"http://{}{rest_client}\"\n",
+                "  {name}:\n    ws: \"ws://{}/{path}{client}\"\n    rest: \"http://{}{client}\"\n",
                 venue.websocket, venue.rest
             )
         };

@@ -82,9 +82,6 @@ pub struct DemoOptions {
     pub auto_tiers: Vec<Tier>,
     /// Keep the default timers from `config/`: profile `wan`, and a table commit every three minutes.
     pub shipped_timers: bool,
-    /// Whether `program` is an earlier release. If so, workers start after `cluster init`, and REST requests are not
-    /// rate-limited.
-    pub is_old_release: bool,
     /// A network namespace for each region. With `None`, all processes use loopback.
     pub namespaces: Option<Namespaces>,
 }
@@ -119,7 +116,6 @@ impl DemoOptions {
             whole_market: false,
             auto_tiers: Vec::new(),
             shipped_timers: false,
-            is_old_release: false,
             namespaces: None,
         }
     }

@@ -156,9 +156,6 @@ async fn store_events(
 
 impl event_log::FeedObserver for WorkerState {
     fn on_received(&self, events: &[FeedEvent]) {
-        if self.session.has_cluster_version(event_log::PROVENANCE_SINCE) {
-            self.log.enable_provenance();
-        }
         self.hot.on_received(events);
     }
 

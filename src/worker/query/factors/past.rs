@@ -211,8 +211,5 @@ fn window_start(as_of_us: u64) -> u64 {
 /// Returns whether the row's time lies within the source's data, rather than before, between or after its parts.
 fn is_recorded(row: &FactorRow) -> bool {
     let absent = [UnprovenReason::NotRecorded, UnprovenReason::Expired].map(UnprovenReason::as_str);
-    let mut parts = row.reason.split("; ").filter_map(|it| it.split_once(": "));
-    !parts.any(|(reason, names)| {
-        absent.contains(&reason) && names.split(", ").any(|it| it == "price")
-    })
+    !row.doubts().any(|(reason, factors)| absent.contains(&reason) && factors.contains(&"price"))
 }

@@ -10,7 +10,6 @@ use cryptorun_client::session::state::{KnownPeople, SessionState};
 use cryptorun_core::model::refusal::UNLISTED_WORKER;
 use cryptorun_core::model::roster::pinned::PinnedRoster;
 use cryptorun_core::model::worker_key::{TlsKeyProof, admitted_tls_keys};
-use cryptorun_core::types::feature::COMPLETE_ROSTER_SINCE;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::ssh::PrivateKey;
 use cryptorun_platform::disk::{self, Disk};
@@ -90,7 +89,6 @@ impl WorkerIdentity {
                 let has_session = sessions.borrow_and_update().is_some();
                 let proof =
                     TlsKeyProof::new(&self.key, &self.name, *self.tls_key.borrow_and_update());
-                let was_current = session.has_cluster_version(COMPLETE_ROSTER_SINCE);
                 let answer = client.offer_worker_key(&proof).await;
                 let is_unlisted =
                     matches!(&answer, Answer::Refused(it) if it.name() == UNLISTED_WORKER);
@@ -104,15 +102,9 @@ impl WorkerIdentity {
                     guard.offer_whole_chain();
                 }
                 was_unlisted = is_unlisted;
-                let wait = async {
-                    match answer {
-                        Answer::Done(_) if has_session => tokio::time::sleep(REPEAT_INTERVAL).await,
-                        Answer::Refused(_) if has_session && !was_current => {
-                            session.wait_for_cluster_version(COMPLETE_ROSTER_SINCE).await
-                        }
-                        _ => tokio::time::sleep(RETRY_INTERVAL).await,
-                    }
-                };
+                let is_accepted = has_session && matches!(answer, Answer::Done(_));
+                let wait =
+                    tokio::time::sleep(if is_accepted { REPEAT_INTERVAL } else { RETRY_INTERVAL });
                 tokio::select! {
                     biased;
                     Ok(()) = self.tls_key.changed() => {}

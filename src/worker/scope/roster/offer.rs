@@ -8,7 +8,6 @@ use cryptorun_client::session::client::SessionClient;
 use cryptorun_client::session::control::Answer;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::model::statement::SignedStatement;
-use cryptorun_core::types::feature::SIGNED_APPROVALS_SINCE;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +31,7 @@ pub fn run(
             let entries = lacking.borrow_and_update().clone();
             let once = async {
                 if !entries.is_empty() {
-                    offer(&session, &client, &entries).await;
+                    offer(&client, &entries).await;
                 }
                 std::future::pending::<()>().await;
             };
@@ -46,12 +45,7 @@ pub fn run(
     Box::pin(async move { _ = stop.run_until_cancelled(offers).await })
 }
 
-async fn offer(session: &SessionState, client: &SessionClient, entries: &[SignedStatement]) {
-    // Only directives carry the cluster's version. Without any, an older node answers 404, which ends the offer.
-    let has_directives = !session.watch_directives().borrow().is_empty();
-    if has_directives {
-        session.wait_for_cluster_version(SIGNED_APPROVALS_SINCE).await;
-    }
+async fn offer(client: &SessionClient, entries: &[SignedStatement]) {
     for batch in batches(entries) {
         let mut delay = RETRY_DELAY_MIN;
         loop {

@@ -388,9 +388,6 @@ async fn worker_offers_the_entries_that_the_cluster_lacks() {
     assert_eq!(offers_after(&other_chain(), &[]).await, [&pinned[..]]);
     assert_eq!(offers_after(&[], &[503, 503]).await, [&pinned[..]; 3]);
     assert_eq!(offers_after(&[], &[404]).await.len(), 1);
-    lab.state().cluster_version = Some(4);
-    lab.run(1, &[BTC]).await;
-    assert!(offers_after(&[], &[]).await.is_empty(), "older nodes lack the route");
 }
 
 #[tokio::test(start_paused = true)]

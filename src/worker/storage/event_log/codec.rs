@@ -41,12 +41,10 @@ pub enum EventCodecError {
     UnsupportedVersion { version: u8 },
 }
 
-/// Returns the record kind for an event, or `None` if such events are not stored. Set `with_provenance` only if every
-/// binary that may open the log can read `TRADE_VIA` records.
-pub fn kind_of(event: &FeedEvent, with_provenance: bool) -> Option<u8> {
+/// Returns the record kind for an event, or `None` if such events are not stored.
+pub fn kind_of(event: &FeedEvent) -> Option<u8> {
     Some(match event {
         FeedEvent::Trade(_, Via::Log) => TRADE,
-        FeedEvent::Trade(..) if !with_provenance => TRADE,
         FeedEvent::Trade(..) => TRADE_VIA,
         FeedEvent::Watermark { .. } => WATERMARK,
         FeedEvent::GapOpened { .. } => GAP_OPENED,

@@ -396,9 +396,9 @@ fn completed_appends_survive_a_killed_process() {
 fn record_encoding_matches_golden_bytes() {
     let shown = |event: &FeedEvent| {
         let mut body = Vec::new();
-        codec::write_event(event, codec::kind_of(event, true).unwrap(), &mut body);
+        codec::write_event(event, codec::kind_of(event).unwrap(), &mut body);
         let hex: String = body.iter().map(|byte| format!("{byte:02x}")).collect();
-        format!("{:02x} {hex}", codec::kind_of(event, true).unwrap())
+        format!("{:02x} {hex}", codec::kind_of(event).unwrap())
     };
     let ids = IdRange { first: 2, last: 3 };
     let (source, crossed) = (source(), FeedGap::Book(BookGap::Crossed));
@@ -452,7 +452,7 @@ fn event() -> impl Strategy<Value = FeedEvent> {
 proptest! {
     #[test]
     fn event_round_trips_and_truncation_is_rejected(event in event(), cut in any::<prop::sample::Index>()) {
-        let (kind, mut body) = (codec::kind_of(&event, true).unwrap(), Vec::new());
+        let (kind, mut body) = (codec::kind_of(&event).unwrap(), Vec::new());
         codec::write_event(&event, kind, &mut body);
         prop_assert_eq!(codec::read_event(kind, 1, &body), Ok(Some(event)));
         prop_assert!(codec::read_event(kind, 1, &body[..cut.index(body.len())]).is_err());
@@ -537,7 +537,6 @@ async fn provenance_is_stored_only_once_enabled() {
         (first..).zip(&provenances).map(one).collect::<Vec<_>>()
     };
     event_log.append(&events(0)).await.expect("stored");
-    event_log.enable_provenance();
     event_log.append(&events(10)).await.expect("stored");
     let (stored, _) = event_log.read(LogOffset::default()).expect("a read");
     let unknown = |id| FeedEvent::Trade(trade(id), Via::Log);

@@ -146,8 +146,6 @@ struct Inner {
     store_error: Mutex<Option<String>>,
     /// The path of the `LogStart` file. Locked while old segments are deleted.
     start_path: tokio::sync::Mutex<PathBuf>,
-    /// Whether old segments may be deleted, which requires that no older binary needs to open the log.
-    may_delete_old_segments: AtomicBool,
     findings: Findings,
     count_fork_rows: OnceLock<RowCounter>,
 }
@@ -392,11 +390,6 @@ impl Sink {
     pub fn describe_fork(&self, region: &RegionName, token: Token, records: &[Bytes]) -> Fork {
         let fork = fork::summary(&self.0.scope, region, token, records);
         fork::recount_rows(fork, records, self.0.count_fork_rows.get())
-    }
-
-    /// Allows deleting log segments whose records are in the store.
-    pub fn enable_log_shortening(&self) {
-        self.0.may_delete_old_segments.store(true, Ordering::Relaxed);
     }
 
     /// Marks the data as degraded for the reason `why`, or as healthy if `why` is `None`. The data stays degraded for
@@ -645,9 +638,7 @@ impl Inner {
 
     /// Deletes old log segments whose records are durable in the store.
     async fn delete_old_segments(&self) {
-        if !self.may_delete_old_segments.load(Ordering::Relaxed)
-            || !self.log.has_obsolete_segments()
-        {
+        if !self.log.has_obsolete_segments() {
             return;
         }
         // If the lock is taken, another task is already deleting the old segments.

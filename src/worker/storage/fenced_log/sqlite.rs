@@ -98,11 +98,6 @@ pub trait TierTables: Send + 'static {
     /// Discards the undo data of records up to `seq`, which will never be rolled back.
     fn discard_undo(tx: &Transaction<'_>, seq: u64) -> rusqlite::Result<()>;
 
-    /// Called with the store's new position, in the transaction that sets it.
-    fn on_position_change(_: &Transaction<'_>, _: Position) -> rusqlite::Result<()> {
-        Ok(())
-    }
-
     /// Returns about `bytes_max` bytes of rows after a cursor.
     fn page(db: &Connection, after: Option<&str>, bytes_max: usize) -> rusqlite::Result<RowPage>;
 
@@ -472,8 +467,7 @@ fn prune(tx: &Transaction<'_>, now: WallTime) -> rusqlite::Result<()> {
 fn set_position<T: TierTables>(tx: &Transaction<'_>, end: Position) -> rusqlite::Result<()> {
     tx.prepare_cached("INSERT OR REPLACE INTO position (one, seq, hash) VALUES (1, ?1, ?2)")?
         .execute(params![end.seq.cast_signed(), end.hash.0])?;
-    checksums::set_position(tx, end)?;
-    T::on_position_change(tx, end)
+    checksums::set_position(tx, end)
 }
 
 pub(crate) fn position(db: &Connection) -> rusqlite::Result<Position> {

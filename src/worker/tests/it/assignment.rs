@@ -244,7 +244,7 @@ async fn scope_without_pairs_is_healthy_and_reports_no_venue() {
         assert!(report.feeds.is_empty());
         for scope in report.scopes.values() {
             assert!(lab.now().since(scope.watermark) < Millis::secs(15), "{scope:?}");
-            assert_eq!(scope.uncovered_symbols().count(), 0);
+            assert_eq!(scope.uncovered_symbols.len(), 0);
         }
     }
     assign_all(&lab, &[SOL]);
@@ -291,14 +291,11 @@ async fn pair_stays_resident_after_its_scopes_have_dropped_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn candles_have_a_taker_volume_only_once_every_worker_can_decode_it() {
+async fn candles_have_a_taker_volume() {
     let lab = TestWorkers::start_three([BTC; 3]);
-    for (version, has_volume) in [(Some(4), false), (None, true)] {
-        lab.state().cluster_version = version;
-        lab.run(70, &[BTC]).await;
-        let newest = lab.site(WEST).candles().query(|store| store.newest(1)).await.unwrap();
-        assert_eq!(newest[0].taker_buy_volume.is_some(), has_volume);
-    }
+    lab.run(70, &[BTC]).await;
+    let newest = lab.site(WEST).candles().query(|store| store.newest(1)).await.unwrap();
+    assert!(newest[0].taker_buy_volume.is_some());
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,4 +1,5 @@
 use cryptorun_client::session::state::ClockState;
+use cryptorun_core::model::checks::summarize;
 use cryptorun_core::model::checks::{Check, CheckResult};
 use cryptorun_core::model::report::ScopeReport;
 use cryptorun_worker::testkit::{
@@ -61,9 +62,9 @@ async fn a_healthy_replica_passes_every_check_that_can_be_evaluated() {
     ] {
         let (site, mut report) = (lab.site(WEST), ScopeReport::default());
         site.handle(&scope).refresh_checks(&site.shared.session, site.shared.platform.clock.boot());
-        site.handle(&scope).check_results.add_to_report(&mut report, &site.shared.session);
-        assert_eq!(report.summary(), expected);
-        assert!(report.validation_progress().unwrap().is_current);
+        site.handle(&scope).check_results.add_to_report(&mut report);
+        assert_eq!(summarize(&report.result_list()), expected);
+        assert!(report.validation.unwrap().is_current);
     }
 }
 
@@ -114,12 +115,15 @@ async fn a_plausible_row_without_a_checksum_is_outvoted_by_two_regions() {
     let site = lab.site(WEST);
     let next_report = || {
         let mut report = ScopeReport::default();
-        site.handle(&warm()).check_results.add_to_report(&mut report, &site.shared.session);
-        assert_eq!(report.check(Check::Digest), Some(CheckResult::Pass), "it blocks no move");
+        site.handle(&warm()).check_results.add_to_report(&mut report);
+        assert_eq!(report.results[&Check::Digest], CheckResult::Pass, "it blocks no move");
         report
     };
-    assert!(next_report().past_failure(Check::Digest).is_some(), "a repaired fault is reported");
-    assert_eq!(next_report().past_failure(Check::Digest), None);
+    assert!(
+        next_report().past_failures.contains_key(&Check::Digest),
+        "a repaired fault is reported"
+    );
+    assert_eq!(next_report().past_failures.get(&Check::Digest), None);
 }
 
 #[tokio::test(start_paused = true)]

@@ -42,7 +42,7 @@ const PART_TIMEOUT: Duration = Duration::from_secs(10);
 /// Received bytes are buffered up to this size, so that small files share one disk sync.
 const WRITE_BATCH_BYTES: usize = 8 << 20;
 
-/// The refusal of a file that the sender lacks and that only time travel needs. Older releases understand no new status.
+/// The refusal of a file that the sender lacks and that only time travel needs.
 const LACKS_REPLACED_FILE: &str = "it lacks the file too, which a later version replaces";
 
 /// A table file that this region lacks.

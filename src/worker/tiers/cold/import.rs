@@ -11,7 +11,6 @@ use cryptorun_archive::interval::Interval;
 use cryptorun_archive::tables::candles::CandleOrigin;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::controller::directive::DirectivePeer;
-use cryptorun_core::types::feature::UNIVERSE_SINCE;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::ImportedRows;
 use cryptorun_platform::lock;
@@ -65,11 +64,6 @@ pub enum BatchImportError {
     ConflictingCandle { source_name: String, interval: Interval, why: String },
     #[error(transparent)]
     InvalidCandles(#[from] InvalidCandles),
-    #[error(
-        "candles and fetched history need cluster version {UNIVERSE_SINCE}: upgrade every node and worker, then run: \
-         cryptorun cluster upgrade"
-    )]
-    NeedsUpgrade,
     #[error("the import {0} was reverted, and accepts no more rows: start a new one")]
     Reverted(String),
     #[error(
@@ -114,13 +108,8 @@ impl ImportJob {
         )
     }
 
-    /// Refuses a job that the cluster version does not allow, and invalid candles.
+    /// Refuses invalid candles.
     fn validate(&self, session: &SessionState) -> Result<(), BatchImportError> {
-        let is_new = matches!(self, Self::Candles(_) | Self::Note(_))
-            || self.note().is_some_and(|it| it.kind.is_some());
-        if is_new && !session.has_cluster_version(UNIVERSE_SINCE) {
-            return Err(BatchImportError::NeedsUpgrade);
-        }
         let (Self::Candles(batch), now_us) = (self, session.cluster_time().0 * 1000) else {
             return Ok(());
         };
@@ -131,7 +120,7 @@ impl ImportJob {
 /// A batch's place among those of its import, for a client that has several in flight.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BatchOrder<'a> {
-    /// The import's id. The job does not have it while the cluster version tracks no imports.
+    /// The import's id.
     pub import: &'a str,
     pub number: Option<u64>,
     /// The number of the batch that this worker must have written last.
@@ -153,7 +142,7 @@ pub struct CandleBatch {
 #[derive(Default)]
 pub struct ImportBatch {
     pub groups: Vec<Group>,
-    /// The import's id and metadata. `None` until the cluster version supports tracking imports.
+    /// The import's id and metadata. Rows without a note cannot be reverted.
     pub note: Option<ImportNote>,
     /// Whether to count the rows without storing them.
     pub is_dry_run: bool,

@@ -20,7 +20,6 @@ use cryptorun_core::model::decision::Verdict;
 use cryptorun_core::model::loss::format_row_count;
 use cryptorun_core::model::report::ScopeReport;
 use cryptorun_core::model::scope::Tier;
-use cryptorun_core::types::feature::CHECKS_SINCE;
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_platform::net::ServiceError;
 use std::collections::BTreeMap;
@@ -223,13 +222,7 @@ impl Validator for TableValidator {
     /// Makes the scope's status report count trades, which users expect. The log's own row counts are numbers of table
     /// versions.
     async fn extend_report(&self, report: &mut ScopeReport) {
-        if !self.peers.session.has_cluster_version(CHECKS_SINCE) {
-            if self.replica.inventory().values().any(|table| table.missing > 0) {
-                report.checks.insert(Check::Files.to_string(), Verdict::Inconclusive);
-            }
-            return;
-        }
-        self.replica.newer_history().into_iter().for_each(|it| report.set_newer_history(it));
+        report.newer_history = self.replica.newer_history();
         let versions = &self.replica.copier.versions;
         report.rows = match versions.observer().added() {
             Some(added) => added,

@@ -117,7 +117,7 @@ pub struct TableWriter {
     /// Conflicts between two versions of a trade that have been resolved, but whose winning version still has to be
     /// compared with the stored row.
     corrections: Vec<Conflict>,
-    /// Provides the cluster version and this host's clock offset.
+    /// Provides this host's clock offset.
     session: Option<Arc<SessionState>>,
     prover: Option<Prover>,
 }

@@ -1,4 +1,4 @@
-//! Stores a checksum as the first field of a JSON object, where earlier releases ignore it.
+//! Stores a checksum as the first field of a JSON object.
 
 use cryptorun_core::types::position::Hash;
 use std::io;

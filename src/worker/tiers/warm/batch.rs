@@ -15,7 +15,7 @@ use cryptorun_client::session::state::ClockState;
 
 /// Maximum ranges of missing ids encoded per candle. A working feed never comes close.
 const HOLES_MAX: usize = 65_535;
-/// The flag of a row that ends with its taker buy volume. Releases before cluster version 5 reject such a row.
+/// The flag of a row that ends with its taker buy volume.
 const HAS_TAKER_BUY_VOLUME: u8 = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

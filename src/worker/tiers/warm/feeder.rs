@@ -32,7 +32,6 @@ use crate::tiers::warm::isolated_writer;
 use crate::tiers::warm::reconcile::{self, CandleMergeInput, MinuteMerge};
 use async_trait::async_trait;
 use cryptorun_client::session::state::ClockState;
-use cryptorun_core::types::feature::TAKER_VOLUME_SINCE;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::WallTime;
@@ -249,9 +248,6 @@ impl Feeder {
         rows.extend(old.take(room).map(|(_, row)| row));
         let clock = (self.clock)();
         rows.iter_mut().for_each(|row| row.clock = clock);
-        if !self.prover.has_cluster_version(TAKER_VOLUME_SINCE) {
-            rows.iter_mut().for_each(|row| row.taker_buy_volume = None); // Older releases cannot decode it.
-        }
         let watermark = before.max(self.prover.watermark(&self.sources));
         DrainedCandles { rows, watermark, acknowledge_up_to }
     }

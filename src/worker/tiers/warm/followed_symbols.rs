@@ -11,7 +11,6 @@ use crate::ingest::model::{Source, VenueId};
 use crate::tiers::sources::{ScopeSources, SourceSet};
 use crate::tiers::warm::candles::CandleStoreHandle;
 use cryptorun_core::model::decision::Verdict;
-use cryptorun_core::model::report::COVERS_PREFIX;
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::lock;
 use cryptorun_platform::spawn::Spawn;
@@ -74,9 +73,8 @@ impl FollowedSymbols {
         drop(spawn.spawn("coverage", task));
     }
 
-    /// Returns the check results for the scope's status report: one entry for each symbol that this worker does not
-    /// receive.
-    pub fn checks(&self, feeds: &[Arc<FeedReport>], now: BootTime) -> BTreeMap<String, Verdict> {
+    /// Returns the symbols that this worker does not receive, for the scope's status report.
+    pub fn uncovered(&self, feeds: &[Arc<FeedReport>], now: BootTime) -> Vec<String> {
         let missing = self.missing(feeds, now);
         let more = missing.len().saturating_sub(LISTED_SYMBOLS_MAX);
         let named = missing.iter().take(LISTED_SYMBOLS_MAX).map(|source| match source.venue {
@@ -84,10 +82,7 @@ impl FollowedSymbols {
             _ => source.to_string(),
         });
         let counted = (more > 0).then(|| format!("{more} more"));
-        // Report the check as inconclusive instead of failed. If the lease holder is lost, promoting a region that has
-        // most symbols is better than promoting none.
-        let check = |name| (format!("{COVERS_PREFIX}{name}"), Verdict::Inconclusive);
-        named.chain(counted).map(check).collect()
+        named.chain(counted).collect()
     }
 
     fn missing(&self, feeds: &[Arc<FeedReport>], now: BootTime) -> Vec<Source> {
@@ -165,7 +160,7 @@ mod tests {
         feeds: &[Arc<FeedReport>],
         now: BootTime,
     ) -> Vec<String> {
-        followed.checks(feeds, now).into_keys().collect()
+        followed.uncovered(feeds, now)
     }
 
     #[test]
@@ -176,7 +171,7 @@ mod tests {
         lock(&followed.activity).recently_written = [source("BTC/USD"), source("ETH/USD")].into();
         let feeds = feed(&[("BTC/USD", SymbolState::Live), ("XYZ/USD", SymbolState::Refused)]);
         let now = BootTime(1);
-        assert_eq!(uncovered(&followed, &feeds, now), ["covers ETH/USD", "covers XYZ/USD"]);
+        assert_eq!(uncovered(&followed, &feeds, now), ["ETH/USD", "XYZ/USD"]);
         assert_eq!(uncovered(&followed, &[], now).len(), 3, "no feed at all");
     }
 
@@ -201,8 +196,8 @@ mod tests {
             uncovered(&FollowedSymbols::new(ScopeSources::fixed(configured)), &feeds, BootTime(1))
         };
         assert!(missing([true, true], [true, false]).is_empty());
-        assert_eq!(missing([true, false], [true, false]), ["covers ODD/USD", "covers okx:ODD/USD"]);
-        let no_okx = ["covers okx:BTC/USD", "covers okx:ODD/USD"];
+        assert_eq!(missing([true, false], [true, false]), ["ODD/USD", "okx:ODD/USD"]);
+        let no_okx = ["okx:BTC/USD", "okx:ODD/USD"];
         assert_eq!(missing([true, true], [false, false]), no_okx);
     }
 
@@ -214,7 +209,7 @@ mod tests {
         let at = |secs: u32| BootTime(1) + SECOND * secs;
         assert!(uncovered(&followed, &waiting, at(0)).is_empty());
         assert!(uncovered(&followed, &waiting, at(90)).is_empty());
-        assert_eq!(uncovered(&followed, &waiting, at(91)), ["covers BTC/USD"]);
+        assert_eq!(uncovered(&followed, &waiting, at(91)), ["BTC/USD"]);
         assert!(uncovered(&followed, &live, at(92)).is_empty());
         assert!(uncovered(&followed, &waiting, at(93)).is_empty(), "the silence timer restarts");
     }
@@ -227,6 +222,6 @@ mod tests {
         ));
         let reported = uncovered(&followed, &[], BootTime(1));
         assert_eq!(reported.len(), LISTED_SYMBOLS_MAX + 1);
-        assert_eq!(reported[0], "covers 22 more");
+        assert_eq!(reported[0], "22 more");
     }
 }

@@ -318,7 +318,7 @@ impl TierTables for CandleTable {
 
     const CHECKSUMMED: &'static [Checksummed] = recovery::CHECKSUMMED_TABLES;
 
-    /// Adds the checksum and quarantine columns and the id table. Earlier releases ignore them and do not update them.
+    /// Adds the checksum and quarantine columns and the id table.
     fn migrate(db: &mut Connection) -> rusqlite::Result<()> {
         let tx = db.transaction()?;
         for table in ["candle", "staged"] {
@@ -353,10 +353,6 @@ impl TierTables for CandleTable {
         keep: &mut dyn FnMut(&Candle) -> rusqlite::Result<()>,
     ) -> rusqlite::Result<Position> {
         recovery::salvage(db, keep).map(|()| base)
-    }
-
-    fn on_position_change(tx: &Transaction<'_>, at: Position) -> rusqlite::Result<()> {
-        ids::record_position(tx, at)
     }
 
     fn decode_rows(record: &[u8]) -> Result<Vec<Candle>, RecordError> {

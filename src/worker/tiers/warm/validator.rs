@@ -17,7 +17,6 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_core::model::checks::{Check, CheckResult};
 use cryptorun_core::model::report::ScopeReport;
-use cryptorun_core::types::feature::CHECKS_SINCE;
 use cryptorun_platform::net::ServiceError;
 use cryptorun_platform::{Platform, lock};
 use futures_util::future::join_all;
@@ -161,10 +160,8 @@ impl Validator for CandleValidator {
         let now = self.platform.clock.boot();
         self.followed.refresh(&self.candles, self.platform.spawn.as_ref(), now);
         let feeds: Vec<_> = self.hot.feeds().map(|(_, report)| report).collect();
-        report.checks.extend(self.followed.checks(&feeds, now));
-        if self.peers.session.has_cluster_version(CHECKS_SINCE) {
-            report.set_cache_token(self.candles.cache().token().unwrap_or_default());
-        }
+        report.uncovered_symbols = self.followed.uncovered(&feeds, now);
+        report.cache_token = Some(self.candles.cache().token().unwrap_or_default());
     }
 }
 

@@ -22,8 +22,6 @@ const IN_FLIGHT_MAX: usize = 3;
 
 pub struct Upload {
     pub writer: ColdHolderClient,
-    /// Whether the holder is of a release before 0.4.0, which knows neither numbered batches nor packed columns.
-    pub is_older_worker: bool,
     pub sources: BTreeMap<String, ImportedRows>,
     parameters: String,
     batches: BatchFile,
@@ -39,17 +37,15 @@ impl Upload {
         batches: BatchFile,
         progress: ProgressBar,
     ) -> Self {
-        let (is_older_worker, sources, next) = Default::default();
-        Self { writer, is_older_worker, sources, parameters, batches, next, progress }
+        let (sources, next) = Default::default();
+        Self { writer, sources, parameters, batches, next, progress }
     }
 
     pub async fn send_all(&mut self, context: &mut Context) -> Result<(), Failure> {
         self.progress.tick();
         while self.next < self.batches.batch_count() {
             self.send_with_retries(context).await?;
-            if !self.is_older_worker {
-                self.send_concurrently(context).await?;
-            }
+            self.send_concurrently(context).await?;
         }
         self.progress.finish_and_clear();
         Ok(())
@@ -58,32 +54,10 @@ impl Upload {
     /// Sends the next batch alone, and waits for a holder if necessary.
     async fn send_with_retries(&mut self, context: &mut Context) -> Result<(), Failure> {
         let (kind, EncodedBatch { bytes, rows }) = self.read_batch(self.next)?;
-        let body = Bytes::from(bytes);
-        loop {
-            let (parameters, body) = match self.is_older_worker {
-                true => (self.parameters.clone(), as_rows(&body)),
-                false => (self.parameters_of(self.next), body.clone()),
-            };
-            match self.writer.post(route(kind), &parameters, body, context).await {
-                Err(Failure::Refused(problem))
-                    if !self.is_older_worker && problem.name() == "malformed_query" =>
-                {
-                    self.is_older_worker = true;
-                }
-                Err(Failure::Refused(mut problem))
-                    if kind == RowKind::Candles
-                        && problem.status == 404
-                        && problem.name() != "no_scope" =>
-                {
-                    problem.detail =
-                        "cannot import candles: the scope's holder runs an older release"
-                            .to_owned();
-                    problem.hint = Some("upgrade the cluster first".to_owned());
-                    return Err(Failure::Refused(problem));
-                }
-                response => return response.map(|counts| self.record(counts, rows)),
-            }
-        }
+        let parameters = self.parameters_of(self.next);
+        let counts = self.writer.post(route(kind), &parameters, bytes.into(), context).await?;
+        self.record(counts, rows);
+        Ok(())
     }
 
     /// Sends the remaining batches to the worker that took the last one, until one has a transient failure.
@@ -135,12 +109,6 @@ fn route(kind: RowKind) -> &'static str {
         RowKind::Trades => "import",
         RowKind::Candles => "import/candles",
     }
-}
-
-/// Converts a batch of trades for an older worker. A batch of candles has only one layout.
-fn as_rows(body: &Bytes) -> Bytes {
-    batch::decode(body)
-        .map_or_else(|_| body.clone(), |groups| batch::encode_as_rows(&groups).into())
 }
 
 fn add_counts(all: &mut ImportedRows, more: &ImportedRows) {

@@ -85,19 +85,15 @@ fn hide_until_it_fits(columns: &mut Vec<Cells>, room: usize) -> Vec<&'static str
 
 fn factor_cell(column: &Column, row: &FactorRow) -> Cell {
     let Some(text) = (column.text)(row) else { return NONE.into() };
-    let estimated = row.reason.split("; ").find_map(|part| part.strip_prefix(ESTIMATED));
-    let is_estimated =
-        estimated.is_some_and(|names| names.split([' ', ',']).any(|it| it == column.field));
+    let is_estimated = row
+        .doubts()
+        .any(|(reason, factors)| reason == ESTIMATED && factors.contains(&column.field));
     if is_estimated { format!("~{text}").into() } else { text.into() }
 }
 
 /// Returns "complete", or else the pair's status or the first reason why the row's input is incomplete.
 fn input_cell(row: &FactorRow) -> Cell {
-    let mut reasons = row
-        .reason
-        .split("; ")
-        .filter_map(|part| part.split(':').next())
-        .filter(|it| !it.is_empty());
+    let mut reasons = row.doubts().map(|(reason, _)| reason);
     let (state, tone) = match (row.status.as_str(), reasons.clone().find(|it| *it != ESTIMATED)) {
         (status, _) if row.in_universe == Some(false) && (row.complete || status == "trading") => {
             ("not in universe", Tone::Warn)

@@ -4,11 +4,16 @@ use super::roster::suspension;
 use super::*;
 use crate::machine::tests::world::{EAST, EU, WEST, assert_refused, warm};
 use crate::model::command::AuditDataAct;
+use crate::model::command::ProposeRules;
 use crate::model::data_act::{DataAct, IMPORT, MARK_LOST, REVERT_IMPORT, REVERT_OWN_IMPORT};
+use crate::model::record::Record;
+use crate::model::roster::Roster;
 use crate::model::roster::chain::RosterChain;
+use crate::model::roster::chain::RosterRecord;
 use crate::model::scope::{ScopeId, ScopePolicy, Tier};
+use crate::model::statement::SignedStatement;
+use crate::model::statement::Statement;
 use crate::model::users::Actor;
-use crate::types::feature::COMPLETE_ROSTER_SINCE;
 
 const BOTH: &[&str] = &["root", "ben"];
 
@@ -40,13 +45,14 @@ impl World {
 
     /// Returns a world whose roster was made by the release before complete rosters.
     fn with_earlier_roster() -> Self {
-        let mut world = Self::running_at_version(COMPLETE_ROSTER_SINCE - 1, Mode::Approve);
-        let keys = BOTH.iter().map(|user| ((*user).into(), public(user))).collect();
-        world.agree(RuleDiff::Roster(RosterChange::Start { keys }), BOTH);
-        world.agree(
-            RuleDiff::ClusterVersion { from: COMPLETE_ROSTER_SINCE - 1, to: COMPLETE_ROSTER_SINCE },
-            BOTH,
-        );
+        let listing = Self::signed(BOTH).machine.roster().cloned().unwrap();
+        let mut statement = Statement::new(crate::model::statement::action::CHANGE_ROSTER);
+        Roster { listed: None, ..listing }.write(&mut statement);
+        let signatures =
+            BOTH.iter().map(|user| ((*user).into(), key(user).sign(&statement.0))).collect();
+        let mut world = Self::running(Mode::Approve);
+        let signed = SignedStatement { statement, signatures };
+        world.machine.load(Record::Roster(RosterRecord { number: 1, signed }));
         world
     }
 }
@@ -182,8 +188,15 @@ fn earlier_roster_works_as_before_until_two_users_complete_it() {
     world.advance(Millis::secs(2));
     assert!(world.has_session("w-second"));
 
+    assert!(world.machine.lacks_protection());
+    assert_eq!(world.incident_causes(), ["roster_incomplete"]);
     world.offer_worker_keys();
-    world.agree(completion, BOTH);
+    assert_eq!(world.machine.missing_protection(), Some(completion.clone()));
+    let request = Command::ProposeRules(ProposeRules { change: completion, reason: None });
+    let request = id_of(world.propose(Actor::Controller, request).answer);
+    assert_eq!(world.machine.missing_protection(), None, "it is requested once");
+    BOTH.iter().for_each(|user| drop(world.sign(user, request).unwrap()));
+    assert!(world.incident_causes().is_empty());
     assert_eq!(world.machine.listed_workers().unwrap().len(), 4);
     assert_refused(world.announce(&act(MARK_LOST, "a file")), "one user cannot");
     let chain = world.machine.roster_chain();

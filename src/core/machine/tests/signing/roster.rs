@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::machine::tests::world::{EAST, EU, WEST, assert_refused, config};
-use crate::model::command::signing::{InitializeSigned, Revoke};
-use crate::model::command::{DenyRules, Found, Initialize, RemoveNode};
+use crate::model::command::signing::Revoke;
+use crate::model::command::{DenyRules, Initialize, RemoveNode};
 use crate::model::config::{CLUSTER_VERSION, ClusterId};
 use crate::model::enrollment::{Invite, Join};
 use crate::model::membership::MemberChange;
@@ -44,12 +44,12 @@ impl World {
     /// Replaces the state machine with a new cluster that `root` has initialized with a signing key.
     pub(super) fn found_signed(&mut self) {
         self.lose_the_cluster();
-        let cluster = Found { id: ClusterId(3), config: config(Mode::Approve) };
-        let init = InitializeSigned {
-            init: Initialize { cluster, version: CLUSTER_VERSION },
-            key: public("root"),
+        let init = Initialize {
+            id: ClusterId(3),
+            config: config(Mode::Approve),
+            key: Some(public("root")),
         };
-        let first = id_of(self.propose_as("root", Command::InitializeSigned(init)));
+        let first = id_of(self.propose_as("root", Command::Initialize(init)));
         self.sign("root", first).unwrap();
     }
 }

@@ -3,6 +3,8 @@
 use super::{START_WALL_MS, World};
 use crate::controller::directive::{self, Directive, HandOver, Want};
 use crate::machine::Machine;
+use crate::model::checks::Check;
+use crate::model::checks::CheckResult;
 use crate::model::command::signing::OfferWorkerKey;
 use crate::model::command::{
     Command, CommandResult, Handover, OpenSession, Outcome, Release, Renew,
@@ -257,7 +259,7 @@ impl World {
             input: self.wall(),
             sealed: worker.sealed,
             barrier: worker.barrier,
-            checks: BTreeMap::from([("C1".to_owned(), Verdict::Yes)]),
+            results: BTreeMap::from([(Check::Chain, CheckResult::Pass)]),
             first_visible: worker.first_visible,
             last_visible: worker.last_visible,
             carried: worker.merge_result.clone(),

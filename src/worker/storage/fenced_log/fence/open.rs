@@ -148,7 +148,6 @@ impl Sink {
             view: watch::Sender::new(view),
             store_error: Mutex::default(),
             start_path: tokio::sync::Mutex::new(start),
-            may_delete_old_segments: AtomicBool::new(false),
             findings,
             count_fork_rows: OnceLock::new(),
         };

@@ -568,7 +568,6 @@ async fn shortening_bounds_the_log_without_losing_state() {
         if minute == 1_400 {
             // Allow old segments to be deleted only from here on, as happens once no older binary needs to open the
             // log.
-            sink.enable_log_shortening();
         }
     }
     let is_bounded = read[1] > read[0] + 2 && read[2] <= read[0] + 2;

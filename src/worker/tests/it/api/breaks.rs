@@ -102,12 +102,6 @@ async fn a_step_across_a_halt_voids_factors_until_it_is_decided() {
         assert!(warns(&origin.warnings) && origin.price_breaks.len() == 1, "{route}: {origin:?}");
     }
 
-    lab.state().cluster_version = Some(5);
-    lab.run(1, &[BTC]).await;
-    assert_eq!(decide(&lab, found, "dismissed").await, 409);
-    lab.state().cluster_version = None;
-    lab.run(1, &[BTC]).await;
-
     assert_eq!(decide(&lab, found, "dismissed").await, 200);
     assert!(factors(&lab).await.return_1h.unwrap() < -0.85);
     assert!(marked(&lab, "since=1h").await.is_empty());

@@ -452,9 +452,6 @@ async fn unusable_requests_are_refused_with_their_cause() {
         );
     }
     assert_eq!(lab.call(EAST, "POST", "fetches/cancel?id=I-0000000009", &Value::Null).await.0, 404);
-    lab.workers.state().cluster_version = Some(4);
-    lab.workers.run(2, &[]).await;
-    assert_ne!(lab.call(EAST, "POST", "fetches", &json!({"since": since})).await.0, 200);
     assert!(lab.workers.state().audited.is_empty());
 }
 

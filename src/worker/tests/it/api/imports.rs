@@ -83,32 +83,6 @@ async fn batches_in_flight_are_stored_in_order_and_none_after_a_refused_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn released_workers_meet_no_new_table_or_column_before_the_upgrade() {
-    for version in [4, 5] {
-        let lab = TestWorkers::new();
-        lab.state().cluster_version = Some(version);
-        REGIONS.iter().for_each(|region| lab.start(region, BTC));
-        lab.grant(&cold(), EAST);
-        lab.run(5, &[BTC]).await;
-        let stored = submit(&lab, open_import(daily(BTC, TODAY - 9..TODAY))).await;
-        assert_eq!(
-            matches!(stored, Err(BatchImportError::NeedsUpgrade)),
-            version == 4,
-            "{stored:?}"
-        );
-        let marks = (1..=5).map(|id| (id, START_MS * 1000 - 2 * DAY_US + id));
-        import(&lab, 2, Some(&add_earlier_trades(&lab, marks))).await;
-        let copier = lab.site(EU).tables().copier.clone();
-        for table in [CANDLES, INTERVALS] {
-            let file = copier.live_files(table).await.unwrap().remove(0);
-            let bytes = copier.folder.read(table, &file.path(), 0, 1 << 20).unwrap();
-            let has_column = String::from_utf8_lossy(&bytes).contains("taker_buy_volume");
-            assert_eq!(has_column, version == 5, "{table}");
-        }
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn forked_candles_are_merged_with_their_spans_and_their_import() {
     let lab = start_workers(8, &[]).await;
     lab.state().cut_off_regions.insert(EAST);

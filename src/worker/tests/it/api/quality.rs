@@ -439,23 +439,8 @@ async fn open_stream_includes_a_pair_that_is_added() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn records_have_no_proofs_until_the_upgrade_is_finished() {
-    let lab = TestWorkers::start_three_with_hourly_scrub([BTC; 3]);
-    lab.state().cluster_version = Some(4);
-    lab.run(150, &[BTC]).await;
-    let proofs = |scope| lab.site(WEST).handle(&scope).sink.view().proofs.newest();
-    assert_eq!((proofs(warm()), proofs(cold())), (None, None));
-    assert!(candles(&lab, "1m", 1).await.rows[1].complete && reported_ages(&lab).await[0] < 25);
-    lab.state().cluster_version = None;
-    lab.run(200, &[BTC]).await;
-    assert!(proofs(warm()).is_some() && proofs(cold()).is_some());
-    assert!(reported_ages(&lab).await.iter().all(|age| *age < 25));
-}
-
-#[tokio::test(start_paused = true)]
 async fn watermark_never_counts_as_proof_of_completeness() {
     let lab = TestWorkers::start_three_with_hourly_scrub([BTC; 3]);
-    lab.state().cluster_version = Some(4);
     lab.run(90, &[BTC]).await;
     lab.state().is_stream_silent = true;
     lab.state().is_history_down = true;
@@ -463,7 +448,6 @@ async fn watermark_never_counts_as_proof_of_completeness() {
     let row = factors(&lab).await;
     assert!(!row.complete && row.staleness >= Millis::secs(60), "{row:?}");
 
-    lab.state().cluster_version = None;
     lab.grant(&warm(), WEST);
     lab.run(10, &[BTC]).await;
     assert_eq!(qualities(&candles(&lab, "1m", 1).await.rows[1..]), ["provisional"]);

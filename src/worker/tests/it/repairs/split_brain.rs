@@ -122,15 +122,15 @@ async fn persistent_failure_after_a_merge_escalates_until_checks_pass() {
     flip_bit(&west, "cold-global/trades/_delta_log/00000000000000000000.json", 300);
     west.set_capacity(Some(0));
     lab.run(60, &[]).await;
-    assert!(!has_enhanced_alerting(&lab, WEST) && !report(&lab, WEST).await.is_escalated());
+    assert!(!has_enhanced_alerting(&lab, WEST) && !report(&lab, WEST).await.is_escalated);
 
     lab.state().merged_at = Some(lab.now());
     lab.run(5, &[]).await;
     assert!(REGIONS.iter().all(|region| has_enhanced_alerting(&lab, region)));
-    assert!(!report(&lab, WEST).await.is_escalated());
+    assert!(!report(&lab, WEST).await.is_escalated);
     lab.run(60, &[]).await;
-    assert!(report(&lab, WEST).await.is_escalated() && !has_enhanced_alerting(&lab, EU));
+    assert!(report(&lab, WEST).await.is_escalated && !has_enhanced_alerting(&lab, EU));
     west.set_capacity(None);
     lab.run(90, &[]).await;
-    assert!(!has_enhanced_alerting(&lab, WEST) && !report(&lab, WEST).await.is_escalated());
+    assert!(!has_enhanced_alerting(&lab, WEST) && !report(&lab, WEST).await.is_escalated);
 }

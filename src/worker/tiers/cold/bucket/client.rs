@@ -52,8 +52,7 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Name of the object that identifies the only worker allowed to write to a folder.
 const OWNER_OBJECT_NAME: &str = "owner";
-/// Name of the object that holds the region of the folder's owner. The region is not in the `owner` object, because
-/// older releases compare that object byte for byte.
+/// Name of the object that holds the region of the folder's owner.
 const OWNER_REGION_OBJECT_NAME: &str = "owner-region";
 
 pub struct Bucket {

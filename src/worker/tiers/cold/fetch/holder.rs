@@ -15,7 +15,6 @@ use cryptorun_archive::imports::{ImportKind, ImportPhase};
 use cryptorun_archive::tables::candles::CandleOrigin;
 use cryptorun_client::session::client::SessionClient;
 use cryptorun_core::model::data_act::{BY_HOLDER, DataAct, IMPORT};
-use cryptorun_core::types::feature::UNIVERSE_SINCE;
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::{ImportedRows, RestLimit};
 use cryptorun_platform::backoff::exponential_delay;
@@ -67,7 +66,6 @@ struct EpochState {
 
 impl Holder {
     pub async fn run(self) {
-        self.scope.session.wait_for_cluster_version(UNIVERSE_SINCE).await;
         let (mut sources, board) = (self.scope.sources.clone(), &self.scope.copier.fetches);
         let (mut token, mut state) = (None, EpochState::default());
         loop {

@@ -81,7 +81,6 @@ impl TableFile {
 /// Creates the `file` and `settings` tables, or migrates a store written by an older release.
 pub(super) fn set_up(db: &mut Connection) -> rusqlite::Result<()> {
     let tx = db.transaction()?;
-    // Older releases ignore these columns and leave them empty.
     for table in ["file", "staged_file"] {
         if tx.table_exists(None, table)? && !tx.column_exists(None, table, "csv_of")? {
             for column in ["min_symbol TEXT", "max_symbol TEXT", "csv_of BLOB"] {

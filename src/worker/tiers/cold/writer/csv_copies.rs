@@ -6,7 +6,6 @@ use super::{TableWriter, WriterError};
 use crate::tiers::cold::versions::{TableFile, VersionEntry, VersionStore};
 use crate::tiers::cold::{TRADES, TRADES_CSV, partition_date};
 use cryptorun_archive::delta::version::{DataFile, VersionNotes};
-use cryptorun_core::types::feature::CHECKS_SINCE;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use std::collections::BTreeSet;
@@ -30,9 +29,7 @@ impl TableWriter {
         &self,
         token: Token,
     ) -> Result<Option<VersionEntry>, WriterError> {
-        let is_supported =
-            self.session.as_ref().is_none_or(|it| it.has_cluster_version(CHECKS_SINCE));
-        let Some(quiet) = self.csv_after.filter(|_| is_supported) else { return Ok(None) };
+        let Some(quiet) = self.csv_after else { return Ok(None) };
         let read = |store: &mut VersionStore| {
             Ok((store.live_files(TRADES)?, store.live_files(TRADES_CSV)?))
         };

@@ -22,7 +22,6 @@ use cryptorun_archive::interval::Interval;
 use cryptorun_archive::series::{self, MinuteSum};
 use cryptorun_archive::tables::candles::TableCandle;
 use cryptorun_archive::tables::trades::{TradeRun, id_spans};
-use cryptorun_core::types::feature::UNIVERSE_SINCE;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use std::collections::{BTreeMap, BTreeSet};
@@ -65,8 +64,6 @@ struct RebuildStep {
     /// the venue never issued.
     proofs: BTreeMap<String, (WallTime, IdSet)>,
     now_us: u64,
-    /// False while older releases, which cannot rewrite a file with the column `taker_buy_volume`, may be writers.
-    has_taker_volume: bool,
 }
 
 /// One minute's aggregate of the stored trades.
@@ -111,11 +108,8 @@ impl TableWriter {
             prover.proofs().sources().map(proof).collect::<Vec<_>>()
         });
         let proofs = proofs.collect();
-        let has_taker_volume =
-            self.session.as_ref().is_none_or(|it| it.has_cluster_version(UNIVERSE_SINCE));
-        let plan = move |store: &mut VersionStore| {
-            RebuildStep::plan(store, boundaries, proofs, now_us, has_taker_volume)
-        };
+        let plan =
+            move |store: &mut VersionStore| RebuildStep::plan(store, boundaries, proofs, now_us);
         let Some(step) = self.versions().run_query(plan).await? else { return Ok(None) };
         let dates = step.days.iter().map(StaleDay::date);
         let partitions =
@@ -170,7 +164,6 @@ impl RebuildStep {
         boundaries: IdsBySource,
         proofs: BTreeMap<String, (WallTime, IdSet)>,
         now_us: u64,
-        has_taker_volume: bool,
     ) -> Result<Option<Self>, StoreError> {
         let (mut stale, latest) = (store.ids(STALE_MINUTES)?, WallTime(u64::MAX));
         boundaries
@@ -229,7 +222,6 @@ impl RebuildStep {
             live_minutes,
             proofs,
             now_us,
-            has_taker_volume,
         }))
     }
 
@@ -432,7 +424,7 @@ impl RebuildStep {
 
     fn finish(&self, sum: MinuteSum, is_stored: impl Fn(u64) -> bool) -> TableCandle {
         let candle = sum.finish(is_stored);
-        let taker_buy_volume = candle.taker_buy_volume.filter(|_| self.has_taker_volume);
+        let taker_buy_volume = candle.taker_buy_volume;
         TableCandle { taker_buy_volume, ..candle }
     }
 

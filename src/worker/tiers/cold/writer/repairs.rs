@@ -10,7 +10,6 @@ use cryptorun_archive::delta::version::{DataFile, VersionNotes};
 use cryptorun_archive::file::FileError;
 use cryptorun_archive::tables::trades::synthetic_ids::is_synthetic_id;
 use cryptorun_archive::tables::trades::{self, TableTrade, TradeRun, TradeValues};
-use cryptorun_core::types::feature::CHECKS_SINCE;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
@@ -28,11 +27,7 @@ impl TableWriter {
             if lost.is_empty() {
                 continue;
             }
-            // Remove the trade ids only if the cluster version supports that. Older releases would still count the
-            // removed ids as stored.
-            let releases = table == TRADES
-                && self.session.as_ref().is_none_or(|it| it.has_cluster_version(CHECKS_SINCE));
-            let released = if releases {
+            let released = if table == TRADES {
                 self.ids_only_in_lost_files(&lost).await?
             } else if table == EXTERNAL {
                 self.spans_of_lost_files(&lost).await?

@@ -25,15 +25,12 @@ macro_rules! ids_table {
 }
 pub(super) use ids_table;
 
-/// Creates the id tables. `ids_position` exists only so that the previous release can tell that the ids are current;
-/// this release uses the store's checksums.
+/// Creates the id tables.
 pub(super) fn set_up(tx: &Transaction<'_>) -> rusqlite::Result<()> {
     if !tx.table_exists(None, IDS_TABLE_NAME)? {
         tx.execute_batch(concat!(ids_table!("ids"), "DELETE FROM checksum;"))?;
     }
-    tx.execute_batch(
-        "CREATE TABLE IF NOT EXISTS ids_position (one INTEGER PRIMARY KEY CHECK (one = 1), hash BLOB NOT NULL);",
-    )?;
+    tx.execute_batch("DROP TABLE IF EXISTS ids_position")?;
     if tx.table_exists(None, "staged")? {
         tx.execute_batch(ids_table!("staged_ids"))?;
         rebuild(tx, "SELECT venue, symbol, open_us, row, sum FROM staged", STAGED_IDS_TABLE_NAME)?;
@@ -50,11 +47,6 @@ pub(super) fn rebuild(tx: &Transaction<'_>, rows: &str, table: &str) -> rusqlite
     }
     tx.execute(&format!("DELETE FROM {table}"), [])?;
     all.iter().try_for_each(|(source, ids)| update_ids(tx, table, source, &IdSet::new(), ids))
-}
-
-pub(super) fn record_position(tx: &Transaction<'_>, at: Position) -> rusqlite::Result<()> {
-    let put = "INSERT OR REPLACE INTO ids_position (one, hash) VALUES (1, ?1)";
-    tx.prepare_cached(put)?.execute([at.hash.0]).map(drop)
 }
 
 pub(super) fn update_ids(
