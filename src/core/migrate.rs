@@ -11,8 +11,6 @@ mod sentences;
 mod tests;
 
 pub use replay::{Converted, Replay};
-#[cfg(test)]
-pub(crate) use sentences::released;
 
 use crate::model::record::Record;
 use layout::Reader;

@@ -7,7 +7,7 @@ use std::path::Path;
 
 /// The modules of `core`, lowest layer first. Each module may import only the modules listed before it, so there can be
 /// no cycle.
-const CORE_LAYERS: &[&str] = &["types", "model", "machine", "controller", "wire"];
+const CORE_LAYERS: &[&str] = &["types", "model", "machine", "migrate", "controller", "wire"];
 const WORKER_LAYERS: &[&str] =
     &["run_blocking", "ingest", "storage", "replication", "scope", "tiers", "query", "api", "app"];
 const TIER_LAYERS: &[&str] = &[

@@ -5,11 +5,11 @@ use crate::machine::Machine;
 use crate::machine::decide::{self, MoveRequest, Requester};
 use crate::machine::diagnose::{self, Class, Diagnosis};
 use crate::model::command::Command;
-use crate::model::decision::Choice;
 use crate::model::drill::DrillFault;
 use crate::model::drill::{Drill, DrillEvent, DrillMove, DrillResult, RecordDrill};
 use crate::model::promotion::Kind;
 use crate::model::promotion::Reason;
+use crate::model::record::Record;
 use crate::model::refusal::Problem;
 use crate::model::schedule::ATTEMPT_WINDOW;
 use crate::model::scope::Scope;
@@ -65,7 +65,8 @@ impl DrillRun<'_> {
     /// Returns why the approvals did not suffice, such as an approver who has left.
     fn refusal_when_due(&self, request: Command) -> Option<DrillFault> {
         let mut copy = self.machine.clone_without_history();
-        copy.drills.get_mut(&self.scope.id)?.due = self.now;
+        let drill = copy.drills().get(&self.scope.id)?.clone();
+        copy.load(Record::Drill(Drill { due: self.now, ..drill }));
         apply_as_controller(&mut copy, 0, &request)
             .err()
             .map(|it| DrillFault::Blocked { why: Problem::Refused { refusal: Box::new(it) } })

@@ -7,7 +7,6 @@ use crate::model::promotion::Kind;
 use crate::model::promotion::Reason;
 use crate::model::scope::Scope;
 use crate::types::region::RegionName;
-use crate::types::text::raw_reason;
 
 /// Returns the target and the reason of a scope's due switchover, or `None` while a predicate blocks it.
 pub fn next_move(machine: &Machine, scope: &Scope) -> Option<(RegionName, Reason)> {

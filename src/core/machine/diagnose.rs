@@ -27,16 +27,12 @@ pub use lost::{next_confirmation, region_lost, region_or_holder_lost};
 pub use workers::{has_renewing_worker, is_worker_reachable};
 
 use crate::machine::Machine;
-use crate::model::plan::Step;
-use crate::model::promotion::PromotionId;
 use crate::model::report::RegionRecord;
-use crate::model::scope::ScopeId;
 use crate::model::severity::Severity;
 use crate::types::region::RegionName;
 use crate::types::text::raw_reason;
 use crate::types::time::Millis;
 use serde::{Deserialize, Serialize};
-use std::fmt;
 
 /// A diagnosed problem with its evidence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

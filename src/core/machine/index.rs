@@ -7,6 +7,8 @@
 //!     a node that replayed the log may scan for expiries at different times, but get the same result.
 
 use super::Machine;
+use super::{audit::AuditState, forks::ForksState, leases::LeasesState, notify::NotifyState};
+use super::{promotions::PromotionsState, roster::RosterState, rules::RulesState};
 use crate::machine::lease_expiry;
 use crate::machine::notify::due;
 use crate::model::notify::{CallKey, NOTICE_AGE_MAX};
@@ -268,7 +270,7 @@ impl Machine {
 
     /// Returns the open promotions, ordered by id.
     pub fn open_promotions(&self) -> impl DoubleEndedIterator<Item = &Promotion> + Clone {
-        self.index.open_promotions.iter().filter_map(|id| self.promotions.get(id))
+        self.index.open_promotions.iter().filter_map(|id| self.promotions.all.get(id))
     }
 
     /// Returns the open promotions and those that ended within `span`, ordered by id, without scanning the history.
@@ -294,12 +296,12 @@ impl Machine {
         let since = LogTime(self.now().log.0.saturating_sub(span.0));
         let ended = ended.range((since, PromotionId(0))..).map(|(_, id)| id);
         let ids: BTreeSet<&PromotionId> = self.index.open_promotions.iter().chain(ended).collect();
-        ids.into_iter().filter_map(|id| self.promotions.get(id)).collect()
+        ids.into_iter().filter_map(|id| self.promotions.all.get(id)).collect()
     }
 
     /// Returns the undecided reviews, ordered by id.
     pub fn open_reviews(&self) -> impl DoubleEndedIterator<Item = &Review> + Clone {
-        self.index.open_reviews.iter().filter_map(|id| self.reviews.get(id))
+        self.index.open_reviews.iter().filter_map(|id| self.forks.reviews.get(id))
     }
 
     /// Updates the index after a record was written or removed. This runs at the end of `apply` at the latest. A new
@@ -307,7 +309,7 @@ impl Machine {
     pub(super) fn index_record(&mut self, key: &RecordKey) {
         match key {
             RecordKey::Promotion(id) => {
-                self.index.update_promotion(*id, self.promotions.get(id));
+                self.index.update_promotion(*id, self.promotions.all.get(id));
                 self.update_pending_notification(*id);
             }
             RecordKey::Receipt(call) => {
@@ -319,13 +321,15 @@ impl Machine {
             RecordKey::Cluster => {
                 self.index.pending_notification = self.index.ended_promotions.clone()
             }
-            RecordKey::Review(id) => self.index.update_review(*id, self.reviews.get(id)),
+            RecordKey::Review(id) => self.index.update_review(*id, self.forks.reviews.get(id)),
             _ => {}
         }
     }
 
     fn update_pending_notification(&mut self, id: PromotionId) {
-        let Some(promotion) = self.promotions.get(&id).filter(|it| !it.is_open()) else { return };
+        let Some(promotion) = self.promotions.all.get(&id).filter(|it| !it.is_open()) else {
+            return;
+        };
         let end = end_time_key(promotion);
         if due::is_delivered(self, promotion) {
             self.index.pending_notification.remove(&end);
@@ -342,7 +346,7 @@ impl Machine {
 
     /// Drops a session that has ended, when the state is rebuilt for a replay.
     pub fn unload_session(&mut self, key: &SessionKey) {
-        if let Some(session) = self.sessions.remove(key) {
+        if let Some(session) = self.leases.sessions.remove(key) {
             self.index.remove_session(&session);
             self.index.mark_loaded();
         }
@@ -358,57 +362,64 @@ impl Machine {
         let recent = self.open_and_controller_promotions(A_DAY.max(self.limits().cooldown));
         let mut promotions: BTreeMap<_, _> =
             recent.into_iter().map(|p| (p.id, p.clone())).collect();
-        for scope in self.scopes.values() {
+        for scope in self.leases.scopes.values() {
             // Keep the promotions that brought each scope to its current region.
             let Some(region) = scope.epoch().map(|epoch| &epoch.region) else { continue };
             let stay = scope.history.iter().rev().take_while(|epoch| epoch.region == *region);
-            let arrivals = stay.filter_map(|epoch| self.promotions.get(&epoch.promotion?));
+            let arrivals = stay.filter_map(|epoch| self.promotions.all.get(&epoch.promotion?));
             promotions.extend(arrivals.map(|p| (p.id, p.clone())));
         }
         // Keep the last rule change, because the next id is derived from it.
-        let last = self.rules.last_key_value().map(|(id, _)| *id);
-        let rules = self.rules.values().filter(|rule| rule.is_open() || Some(rule.id) == last);
+        let last = self.rules.changes.last_key_value().map(|(id, _)| *id);
+        let rules =
+            self.rules.changes.values().filter(|rule| rule.is_open() || Some(rule.id) == last);
         // Receipts about ended promotions are needed only for sending notifications.
         let is_over = |call: &CallKey| {
             call.notice.subject.parse().is_ok_and(|id| !self.index.open_promotions.contains(&id))
         };
-        let receipts = self.receipts.iter().filter(|(call, _)| !is_over(call));
+        let receipts = self.notify.receipts.iter().filter(|(call, _)| !is_over(call));
         let audit = self
             .audit
+            .entries
             .iter()
             .rev()
             .take(AUDIT_TAIL_LEN)
             .map(|(seq, it)| (*seq, it.clone()))
             .collect();
         Self {
-            signing: self.signing.clone(),
-            universes: BTreeMap::new(),
-            job_runs: BTreeMap::new(),
             clock: self.clock,
             cluster: self.cluster.clone(),
-            regions: self.regions.clone(),
-            sessions: self.sessions.clone(),
-            scopes: self.scopes.clone(),
-            promotions,
             requests: BTreeMap::new(),
-            reviews: self.open_reviews().map(|review| (review.id, review.clone())).collect(),
-            audit_head: self.audit_head.clone(),
-            audit,
-            audit_retention_marks: self.audit_retention_marks.clone(),
-            rules: rules.map(|rule| (rule.id, rule.clone())).collect(),
-            restored: self.restored.clone(),
-            preferred_leader_regions: self.preferred_leader_regions.clone(),
-            receipts: receipts.map(|(call, receipt)| (call.clone(), receipt.clone())).collect(),
-            drains: self.drains.clone(),
-            unreviewed_break_glass: self.unreviewed_break_glass.clone(),
-            schedule: self.schedule.clone(),
-            drills: self.drills.clone(),
-            worker_keys: self.worker_keys.clone(),
-            lost_signatures: self.lost_signatures.clone(),
-            user_certificates: Vec::new(),
-            reconciliations: self.reconciliations.clone(),
-            retired_scopes: BTreeMap::new(),
-            incidents: self.incidents.clone(),
+            audit: AuditState {
+                head: self.audit.head.clone(),
+                entries: audit,
+                marks: self.audit.marks.clone(),
+            },
+            leases: LeasesState {
+                sessions: self.leases.sessions.clone(),
+                scopes: self.leases.scopes.clone(),
+                ..LeasesState::default()
+            },
+            promotions: PromotionsState {
+                all: promotions,
+                unreviewed_break_glass: self.promotions.unreviewed_break_glass.clone(),
+            },
+            planned: self.planned.clone(),
+            rules: RulesState {
+                changes: rules.map(|rule| (rule.id, rule.clone())).collect(),
+                preferred_leader_regions: self.rules.preferred_leader_regions.clone(),
+            },
+            roster: RosterState { user_certificates: Vec::new(), ..self.roster.clone() },
+            forks: ForksState {
+                reviews: self.open_reviews().map(|review| (review.id, review.clone())).collect(),
+                reconciliations: self.forks.reconciliations.clone(),
+            },
+            health: self.health.clone(),
+            notify: NotifyState {
+                receipts: receipts.map(|(call, receipt)| (call.clone(), receipt.clone())).collect(),
+            },
+            market: Default::default(),
+            recovery: self.recovery.clone(),
             index: Index { requests: BTreeMap::new(), ..self.index.clone() },
         }
     }
@@ -417,7 +428,7 @@ impl Machine {
     pub fn next_expiry(&self) -> LogTime {
         let never = LogTime(u64::MAX);
         let Some(timing) = self.timing() else { return never };
-        let leases = self.scopes.values().filter_map(|scope| self.lease_expires(scope));
+        let leases = self.leases.scopes.values().filter_map(|scope| self.lease_expires(scope));
         let sessions =
             self.live_sessions().map(|session| lease_expiry::session_expires(session, timing));
         leases.chain(sessions).min().unwrap_or(never)

@@ -4,14 +4,22 @@
 //! where the new epoch starts. A new epoch becomes `Active` only through a grant, after the old lease has ended: either
 //! it expired, or its holder gave it up after it had stopped writing for good.
 
+mod applications;
+mod duplicates;
+mod jobs;
+pub mod lease_expiry;
+pub(super) mod sessions;
+
 use super::index::session_sort_key;
 use super::{ApplyContext, Machine};
 use crate::machine::diagnose;
 use crate::model::command::{CommandResult, Grant, Handover, Outcome, Release, Reserve, Rollback};
+use crate::model::job::JobRun;
 use crate::model::plan::Step;
 use crate::model::promotion::StepFailure;
 use crate::model::promotion::StepNote;
 use crate::model::promotion::{self, Kind, Promotion, PromotionId, State, StepState};
+use crate::model::record::RecordKey;
 use crate::model::refusal::Needs;
 use crate::model::refusal::Refusal;
 use crate::model::report::ScopeReport;
@@ -21,7 +29,6 @@ use crate::model::session::{Session, SessionKey};
 use crate::model::statement::ProposalId;
 use crate::types::position::Position;
 use crate::types::region::RegionName;
-use crate::types::text::comma_list;
 use crate::types::time::{Millis, Stamp};
 use crate::types::token::Token;
 use std::collections::BTreeMap;
@@ -31,7 +38,63 @@ const VENUE_CONNECT_ALLOWANCE: Millis = Millis::secs(30);
 /// The longest time for which a worker that releases its lease may keep the scope reserved for its own return.
 const MAX_KEEP_AFTER_RELEASE: Millis = Millis::secs(60);
 
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct LeasesState {
+    pub(super) sessions: BTreeMap<SessionKey, Session>,
+    pub(super) scopes: BTreeMap<ScopeId, Scope>,
+    pub(super) retired_scopes: BTreeMap<ScopeId, Scope>,
+    pub(super) job_runs: BTreeMap<ScopeId, JobRun>,
+}
+
 impl Machine {
+    /// Returns the sessions that are open or whose leases have not expired.
+    pub fn sessions(&self) -> &BTreeMap<SessionKey, Session> {
+        &self.leases.sessions
+    }
+
+    pub fn scopes(&self) -> &BTreeMap<ScopeId, Scope> {
+        &self.leases.scopes
+    }
+
+    /// Returns the scope, or a refusal that lists the known scopes.
+    pub(super) fn scope(&self, id: &ScopeId) -> Result<&Scope, Refusal> {
+        let unknown = || Refusal::NoScope {
+            scope: id.clone(),
+            known: self.leases.scopes.keys().cloned().collect(),
+        };
+        self.leases.scopes.get(id).ok_or_else(unknown)
+    }
+
+    /// Modifies a scope, and marks the workers' directives as changed.
+    pub(super) fn change_scope(
+        &mut self,
+        context: &mut ApplyContext,
+        id: &ScopeId,
+        change: impl FnOnce(&mut Scope),
+    ) {
+        let lease_duration = self.timing().map(|timing| timing.expiry()).unwrap_or_default();
+        if let Some(scope) = self.leases.scopes.get_mut(id) {
+            let phase = scope.phase.clone();
+            let holder = scope.lease.as_ref().map(|lease| lease.holder.clone());
+            change(scope);
+            if scope.phase != phase {
+                scope.phase_since = context.now();
+            }
+            // The log's indexes begin anew after an upgrade.
+            scope.rev = if scope.rev > context.index { scope.rev + 1 } else { context.index };
+            let now = scope.lease.as_ref().map(|lease| &lease.holder);
+            self.index.update_holder(id, holder.as_ref(), now);
+            if now != holder.as_ref() {
+                let session = now.and_then(|key| self.leases.sessions.get(key));
+                self.index.schedule_expiry_scan(
+                    session.map(|s| s.renewed_at + lease_duration).unwrap_or_default(),
+                );
+            }
+            context.mark_record_changed(RecordKey::Scope(id.clone()));
+            context.mark_directives_changed();
+        }
+    }
+
     pub(super) fn reserve(
         &mut self,
         context: &mut ApplyContext,
@@ -337,9 +400,13 @@ impl Machine {
     ) {
         let (at, token) = (context.at, from.token);
         let Reservation { candidate, region, promotion, .. } = from;
-        let before = self.scopes.get(id).map(|scope| scope.assigned.clone());
-        let follows_crash = self.scopes.get(id).is_some_and(|scope| scope.kept_until.is_none())
-            && self.sessions.get(&candidate).is_none_or(|it| !self.has_not_crashed(it, id));
+        let before = self.leases.scopes.get(id).map(|scope| scope.assigned.clone());
+        let follows_crash = self
+            .leases
+            .scopes
+            .get(id)
+            .is_some_and(|scope| scope.kept_until.is_none())
+            && self.leases.sessions.get(&candidate).is_none_or(|it| !self.has_not_crashed(it, id));
         self.change_scope(context, id, |scope| {
             if promotion.is_some() {
                 scope.regrants.clear();
@@ -475,7 +542,7 @@ impl Machine {
         id: PromotionId,
         why: StepFailure,
     ) {
-        let Some(scope) = self.promotions.get(&id).map(|p| p.scope.clone()) else { return };
+        let Some(scope) = self.promotions.all.get(&id).map(|p| p.scope.clone()) else { return };
         self.unreserve(context, &scope);
         self.end_promotion(context, id, promotion::PromotionOutcome::RolledBack { why });
     }
@@ -541,7 +608,7 @@ impl Machine {
     /// Returns the live session with a fresh report that keeps a scope in a region, and its report on the scope.
     pub fn sink_of(&self, region: &RegionName, id: &ScopeId) -> Option<(&Session, &ScopeReport)> {
         let fresh = self.limits().report_fresh;
-        let (now, scope) = (self.clock.now.log, self.scopes.get(id)?);
+        let (now, scope) = (self.clock.now.log, self.leases.scopes.get(id)?);
         let mut workers = self.sink_sessions(region, scope);
         let session = workers.find(|session| now.since(session.renewed_at) < fresh)?;
         Some((session, session.report.scopes.get(id)?))
@@ -564,7 +631,7 @@ impl Machine {
         session: &SessionKey,
     ) -> Result<(), Refusal> {
         self.require_session_owner(context, session, self.region_of(session))?;
-        if self.sessions.contains_key(session) {
+        if self.leases.sessions.contains_key(session) {
             return Ok(());
         }
         Err(Refusal::NoSession { session: session.clone() })

@@ -1,11 +1,19 @@
 //! Promotion commands: request, deny and cancel, and the start and end of each step.
 
+pub(super) mod actual_loss;
+mod approvals;
+mod break_glass;
+mod pauses;
+pub mod silence;
+pub mod traffic;
+
 use super::leases::{finish_step, not_at_step, wrong_phase};
 use super::{ApplyContext, Machine};
 use crate::machine::decide::{self, MoveRequest, Requester};
 use crate::model::approvals::Approvals;
 use crate::model::audit::sentence;
 use crate::model::audit::sentence::AuditFact;
+use crate::model::break_glass::BrokenGlass;
 use crate::model::checks;
 use crate::model::command::{
     Cancel, CommandResult, Deny, Done, Outcome, RequestPromotion, StepDone, StepFailed, StepStarted,
@@ -28,7 +36,29 @@ use crate::types::region::RegionName;
 use crate::types::time::Millis;
 use std::collections::BTreeMap;
 
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct PromotionsState {
+    pub(super) all: BTreeMap<PromotionId, Promotion>,
+    pub(super) unreviewed_break_glass: BTreeMap<PromotionId, BrokenGlass>,
+}
+
 impl Machine {
+    pub fn promotions(&self) -> &BTreeMap<PromotionId, Promotion> {
+        &self.promotions.all
+    }
+
+    pub(super) fn change_promotion(
+        &mut self,
+        context: &mut ApplyContext,
+        id: PromotionId,
+        change: impl FnOnce(&mut Promotion),
+    ) {
+        if let Some(promotion) = self.promotions.all.get_mut(&id) {
+            change(promotion);
+            context.mark_record_changed(RecordKey::Promotion(id));
+        }
+    }
+
     pub(super) fn request_promotion(
         &mut self,
         context: &mut ApplyContext,
@@ -104,7 +134,7 @@ impl Machine {
         let id = PromotionId(self.clock.next_promotion);
         self.clock.next_promotion += 1;
         let limits = self.limits();
-        let mode = self.scopes.get(&request.scope).map(|scope| scope.mode);
+        let mode = self.leases.scopes.get(&request.scope).map(|scope| scope.mode);
         let is_automatic = *context.actor == Actor::Controller
             && mode == Some(Mode::Auto)
             && (request.kind == Kind::Switchover || decision.people.0 == 0);
@@ -165,7 +195,7 @@ impl Machine {
                 .collect(),
         };
         context.mark_record_changed(RecordKey::Promotion(id));
-        self.promotions.insert(id, promotion);
+        self.promotions.all.insert(id, promotion);
         self.index_record(&RecordKey::Promotion(id));
         self.append_audit(context, "request", &id.to_string(), &detail);
         self.append_audit(context, "evidence", &id.to_string(), &evidence);
@@ -214,7 +244,12 @@ impl Machine {
         promotion: &Promotion,
         outcome: promotion::PromotionOutcome,
     ) {
-        if self.scopes.get(&promotion.scope).is_some_and(|it| it.moving == Some(promotion.id)) {
+        if self
+            .leases
+            .scopes
+            .get(&promotion.scope)
+            .is_some_and(|it| it.moving == Some(promotion.id))
+        {
             self.change_scope(context, &promotion.scope, |scope| {
                 scope.moving = None;
                 if scope.phase == Phase::Draining {
@@ -406,6 +441,7 @@ impl Machine {
             // far.
             Step::Preflight => {
                 let scope = self
+                    .leases
                     .scopes
                     .get(&promotion.scope)
                     .filter(|it| it.lease.is_none() && !it.is_idle())?;
@@ -431,7 +467,7 @@ impl Machine {
     }
 
     pub(super) fn promotion(&self, id: PromotionId) -> Result<&Promotion, Refusal> {
-        self.promotions.get(&id).ok_or(Refusal::NoPromotion { promotion: id })
+        self.promotions.all.get(&id).ok_or(Refusal::NoPromotion { promotion: id })
     }
 
     fn require_step(

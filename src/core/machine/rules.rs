@@ -1,12 +1,15 @@
 //! Commands that request, approve, deny and cancel rule changes. A rule change is applied with its last approval.
 
+mod configure;
+mod node_addresses;
+mod topology;
+
 use super::{ApplyContext, Machine};
 use crate::model::approvals::Approvals;
 use crate::model::audit::sentence::AuditFact;
 use crate::model::command::{
     ApproveRules, CancelRules, CommandResult, DenyRules, Outcome, ProposeRules,
 };
-use crate::model::config::CLUSTER_VERSION;
 use crate::model::drill::DrillPlan;
 use crate::model::record::RecordKey;
 use crate::model::refusal::Operation;
@@ -17,6 +20,7 @@ use crate::model::roster::change::RosterChange;
 use crate::model::rules::{self, RuleChange, RuleDiff, RuleId, RuleState};
 use crate::model::statement::ProposalId;
 use crate::model::users::{Actor, OperatorId, Role};
+use crate::types::region::RegionName;
 use crate::types::text::{FreeText, raw_reason};
 use crate::types::time::Millis;
 use std::collections::BTreeMap;
@@ -26,9 +30,15 @@ const MAX_RULES_KEPT: usize = 1000;
 /// How long a recovery stays open after its delay, so that an outage at that moment does not void it.
 const RECOVERY_GRACE: Millis = Millis::days(1);
 
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct RulesState {
+    pub(super) changes: BTreeMap<RuleId, RuleChange>,
+    pub(super) preferred_leader_regions: Vec<RegionName>,
+}
+
 impl Machine {
     pub fn rules(&self) -> &BTreeMap<RuleId, RuleChange> {
-        &self.rules
+        &self.rules.changes
     }
 
     /// Checks that a user may request a change. Any approver may request changes of their own keys.
@@ -56,7 +66,7 @@ impl Machine {
         who: &OperatorId,
         id: RuleId,
     ) -> Result<(), Refusal> {
-        let Some(rule) = self.rules.get(&id) else {
+        let Some(rule) = self.rules.changes.get(&id) else {
             return self.require_global_role(who, Role::Approver);
         };
         let signed = self.roster().zip(self.signed_statement(ProposalId::Rule(id)));
@@ -100,7 +110,7 @@ impl Machine {
             self.require_drain_targets(region, who)?;
         }
         let same = |rule: &&RuleChange| rule.is_open() && rule.change.blocks(&proposal.change);
-        if let Some(waiting) = self.rules.values().find(same) {
+        if let Some(waiting) = self.rules.changes.values().find(same) {
             return Err(Refusal::RuleWaits { rule: waiting.id });
         }
         if proposal.change == RuleDiff::Adopt {
@@ -123,7 +133,7 @@ impl Machine {
         change: RuleDiff,
         reason: Option<String>,
     ) -> RuleId {
-        let id = RuleId(self.rules.last_key_value().map_or(1, |(last, _)| last.0 + 1));
+        let id = RuleId(self.rules.changes.last_key_value().map_or(1, |(last, _)| last.0 + 1));
         let limits = self.limits();
         let lifetime = match (&change, self.roster()) {
             // These never expire, because the cluster needs them until they are approved.
@@ -158,9 +168,9 @@ impl Machine {
         };
         let asked = format!("{}: {}", rule.change.redacted(rule.id), raw_reason(&rule.reason));
         context.mark_record_changed(RecordKey::Rule(id));
-        self.rules.insert(id, rule);
+        self.rules.changes.insert(id, rule);
         self.restate_rule(context, id);
-        let missing = self.rules.get(&id).map_or(0, RuleChange::approvals_missing);
+        let missing = self.rules.changes.get(&id).map_or(0, RuleChange::approvals_missing);
         let detail = format!("{asked}; needs {missing} more");
         self.append_audit(context, "request", &id.to_string(), &detail);
         id
@@ -199,7 +209,7 @@ impl Machine {
         context: &mut ApplyContext,
         id: RuleId,
     ) -> CommandResult {
-        let rule = self.rules.get(&id).ok_or(Refusal::NoRule { rule: id })?.clone();
+        let rule = self.rules.changes.get(&id).ok_or(Refusal::NoRule { rule: id })?.clone();
         let people_missing = rule.approvals_missing();
         if people_missing == 0 && rule.is_open() {
             self.carry_out_rule(context, &rule);
@@ -271,20 +281,23 @@ impl Machine {
             rule.is_open()
                 && rule.expires.is_some_and(|(log, wall)| now.log >= log || now.wall >= wall)
         };
-        let expired: Vec<RuleId> = self.rules.values().filter(over).map(|rule| rule.id).collect();
+        let expired: Vec<RuleId> =
+            self.rules.changes.values().filter(over).map(|rule| rule.id).collect();
         for id in expired {
             self.end_rule(context, id, rules::RuleOutcome::Expired);
         }
-        let waiting = self.rules.values().filter(|rule| rule.is_open());
+        let waiting = self.rules.changes.values().filter(|rule| rule.is_open());
         let inapplicable = waiting
             .filter_map(|rule| Some((rule.id, self.outcome_if_inapplicable(context, rule)?)));
         for (id, outcome) in inapplicable.collect::<Vec<_>>() {
             self.end_rule(context, id, outcome);
         }
-        while self.rules.len() > MAX_RULES_KEPT {
+        while self.rules.changes.len() > MAX_RULES_KEPT {
             // Prune the oldest first. The newest must stay, because the next id is derived from it.
-            let Some((&id, _)) = self.rules.iter().find(|(_, rule)| !rule.is_open()) else { break };
-            self.rules.remove(&id);
+            let Some((&id, _)) = self.rules.changes.iter().find(|(_, rule)| !rule.is_open()) else {
+                break;
+            };
+            self.rules.changes.remove(&id);
             context.mark_record_changed(RecordKey::Rule(id));
         }
     }
@@ -346,7 +359,7 @@ impl Machine {
         id: RuleId,
         change: impl FnOnce(&mut RuleChange),
     ) {
-        if let Some(rule) = self.rules.get_mut(&id) {
+        if let Some(rule) = self.rules.changes.get_mut(&id) {
             change(rule);
             context.mark_record_changed(RecordKey::Rule(id));
         }
@@ -354,7 +367,7 @@ impl Machine {
 
     /// Returns a rule change that waits for approval. Also checks its expiry, which may have passed without a tick.
     pub(super) fn waiting_rule(&self, id: RuleId) -> Result<&RuleChange, Refusal> {
-        let rule = self.rules.get(&id).ok_or(Refusal::NoRule { rule: id })?;
+        let rule = self.rules.changes.get(&id).ok_or(Refusal::NoRule { rule: id })?;
         let ended = |outcome| Refusal::RuleEnded { rule: id, outcome };
         match &rule.state {
             RuleState::Ended(outcome) => Err(ended(outcome.clone())),
@@ -371,7 +384,7 @@ impl Machine {
     fn validate_change(&self, change: &RuleDiff) -> Result<(), Refusal> {
         match change {
             RuleDiff::ClusterVersion { .. } => Ok(()),
-            RuleDiff::Restore { backup, .. } => match &self.restored {
+            RuleDiff::Restore { backup, .. } => match &self.recovery.restored {
                 Some(restored)
                     if restored.backup == *backup
                         && matches!(restored.progress, Progress::Waiting { .. }) =>

@@ -8,13 +8,11 @@
 
 use crate::model::checks::bounded;
 use crate::model::checks::{Check, CheckResult};
-use crate::model::decision::Verdict;
 use crate::model::report::{ScopeReport, WorkerReport};
 use crate::model::scope::KeptUntil;
 use crate::model::scope::{Phase, Scope, ScopeId, Tier};
 use crate::model::session::SessionKey;
 use crate::types::name::Name;
-use crate::types::time::LogTime;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 

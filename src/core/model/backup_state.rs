@@ -1,6 +1,5 @@
 //! The state of a region's last complete backup of a scope.
 
-use crate::model::report::ScopeReport;
 use crate::types::time::{Millis, WallTime};
 use serde::{Deserialize, Serialize};
 

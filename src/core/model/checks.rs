@@ -5,7 +5,6 @@ use crate::model::plan::Step;
 use crate::model::promotion::{Kind, PromotionId};
 use crate::model::report::ScopeReport;
 use crate::types::fact::clauses;
-use crate::types::token::Token;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 

@@ -6,7 +6,6 @@
 pub mod renewal;
 pub mod signing;
 
-use crate::model::config::edit::Edit;
 use crate::model::config::{ClusterConfig, ClusterId};
 use crate::model::drill::RecordDrill;
 use crate::model::enrollment::{Invite, Join};

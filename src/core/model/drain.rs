@@ -14,14 +14,14 @@
 use crate::model::approvals::Approvals;
 use crate::model::promotion::Promotion;
 use crate::model::refusal::Problem;
-use crate::model::rules::{self, RuleId};
+use crate::model::rules::RuleId;
 use crate::model::scope::{Scope, ScopeId};
 use crate::model::users::OperatorId;
 use crate::types::region::RegionName;
 use crate::types::text::FreeText;
 use crate::types::time::{LogTime, Stamp, WallTime};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// A region that is drained, or whose scopes are returning.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

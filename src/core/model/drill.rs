@@ -14,12 +14,11 @@ use crate::model::refusal::Problem;
 use crate::model::rules::RuleId;
 use crate::model::scope::ScopeId;
 use crate::model::slo::Objective;
-use crate::model::users::{Actor, OperatorId};
+use crate::model::users::OperatorId;
 use crate::types::fact::facts;
 use crate::types::region::RegionName;
 use crate::types::time::{Millis, Stamp, WallTime};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::fmt;
 
 /// The window of a drill that states none, unless it recurs more often.

@@ -2,8 +2,6 @@
 //!
 //! A copy's age is that of its freshest pair, so it does not show that part of the market is missing.
 
-use crate::model::decision::Verdict;
-use crate::model::report::ScopeReport;
 use crate::model::slo::{Level, Objective, parts_per_million};
 use crate::types::time::WallTime;
 use serde::{Deserialize, Serialize};

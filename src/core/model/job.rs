@@ -1,7 +1,5 @@
 //! The result of a scheduled job's last period.
 
-use crate::model::decision::Verdict;
-use crate::model::report::ScopeReport;
 use crate::model::scope::ScopeId;
 use crate::types::region::RegionName;
 use crate::types::time::WallTime;

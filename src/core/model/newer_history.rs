@@ -1,6 +1,5 @@
 //! Table versions that survived in a region's bucket or on its disk, and that the scope's restored state lacks.
 
-use crate::model::report::ScopeReport;
 use crate::types::time::WallTime;
 use serde::{Deserialize, Serialize};
 

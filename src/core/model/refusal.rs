@@ -25,7 +25,7 @@ use crate::model::statement::ProposalId;
 use crate::model::users::{OperatorId, Role, format_missing_approvers};
 use crate::types::position::Hash;
 use crate::types::region::RegionName;
-use crate::types::time::{LogTime, WallTime};
+use crate::types::time::LogTime;
 use crate::types::token::Token;
 use serde::{Deserialize, Serialize};
 

@@ -22,7 +22,6 @@ use crate::types::time::Millis;
 use listed::Listed;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 /// A roster that has this many approvers needs at least this many signatures for a change, whatever the scopes need.
 pub const QUORUM_MIN: u32 = 2;

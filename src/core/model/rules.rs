@@ -22,7 +22,6 @@ use crate::types::region::RegionName;
 use crate::types::text::FreeText;
 use crate::types::time::{LogTime, Millis, Stamp, WallTime};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 

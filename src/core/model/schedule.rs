@@ -12,7 +12,6 @@ use crate::types::region::RegionName;
 use crate::types::text::FreeText;
 use crate::types::time::{Millis, Stamp, WallTime};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 
 /// How long after its scheduled time a switchover is still attempted.
 pub const ATTEMPT_WINDOW: Millis = Millis::mins(30);

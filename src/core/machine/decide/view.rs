@@ -4,7 +4,6 @@ use super::loss::{missing_data, newest_data_age};
 use super::{MoveRequest, Requester, is_grant_in_assigned_region, is_holder_responsive};
 use crate::machine::Machine;
 use crate::machine::diagnose::{self, CLOCK_CRITICAL_MS, CLOCK_TARGET_MS, Class, Diagnosis};
-use crate::model::application::NOT_TRACKED;
 use crate::model::change::{Change, ChangeAlternatives};
 use crate::model::checks::Check;
 use crate::model::checks::CheckResult;
@@ -13,7 +12,7 @@ use crate::model::decision::Observed;
 use crate::model::decision::Required;
 use crate::model::decision::Source;
 use crate::model::decision::{Predicate, PredicateName, Verdict};
-use crate::model::loss::{Loss, format_row_count};
+use crate::model::loss::Loss;
 use crate::model::promotion::{Kind, Promotion};
 use crate::model::refusal::Refusal;
 use crate::model::report::ScopeReport;
@@ -21,7 +20,6 @@ use crate::model::scope::{Mode, Scope, Tier};
 use crate::model::users::Actor;
 use crate::model::users::OperatorId;
 use crate::types::region::{Link, RegionName};
-use crate::types::text::comma_list;
 use crate::types::time::Millis;
 
 /// The leader proposes a tick at least this often, so elapsed time is noticed within this interval.

@@ -4,7 +4,6 @@ use super::{Class, Diagnosis};
 use crate::machine::Machine;
 use crate::model::checks::Check;
 use crate::model::decision::Evidence;
-use crate::model::report::ScopeReport;
 use crate::model::scope::{Scope, ScopeId};
 use crate::model::session::Session;
 use crate::model::severity::Severity;

@@ -1,7 +1,7 @@
 //! The notices that tell the team who has acted, and what keeps users from approving.
 
 use crate::machine::Machine;
-use crate::machine::worker_keys::AUDIT_UNLISTED;
+use crate::machine::roster::worker_keys::AUDIT_UNLISTED;
 use crate::model::audit::AuditEntry;
 use crate::model::data_act::{self, BY_HOLDER};
 use crate::model::notify::{Audience, NOTICE_AGE_MAX, Notice, NoticeEvent, NoticeKey};

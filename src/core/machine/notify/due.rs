@@ -20,7 +20,6 @@ use crate::model::scope::Tier;
 use crate::model::statement::ProposalId;
 use crate::model::users::format_missing_approvers;
 use crate::types::name::Name;
-use crate::types::text::raw_reason;
 use crate::types::time::{Millis, Stamp};
 
 /// All escalation levels are notified when a request has this much time left, or a third of its lifetime if that is

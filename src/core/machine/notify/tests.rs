@@ -35,7 +35,7 @@ fn notify() -> Notify {
 fn world(on_silence: Option<OnSilence>) -> World {
     let mut world = World::running(Mode::Approve);
     world.machine.cluster.as_mut().unwrap().config.notify = notify();
-    world.machine.scopes.get_mut(&warm()).unwrap().policy.on_silence = on_silence;
+    world.machine.leases.scopes.get_mut(&warm()).unwrap().policy.on_silence = on_silence;
     world
 }
 
@@ -233,12 +233,12 @@ fn on_silence_needs_an_approval_small_loss_and_matching_kind() {
         Some("ana"),
     );
     let mut world = world_with_failover_request(Some(silence_policy(10)));
-    let promotion = world.machine.promotions.get_mut(&P1).unwrap();
+    let promotion = world.machine.promotions.all.get_mut(&P1).unwrap();
     (promotion.loss.rows, promotion.loss.records) = (11, 1);
     promotion.bound.loss_ceiling = promotion.loss.clone();
     assert_keeps_waiting(world, Some("ana"));
     let mut world = world_with_failover_request(Some(silence_policy(10)));
-    world.machine.promotions.get_mut(&P1).unwrap().loss.known = false;
+    world.machine.promotions.all.get_mut(&P1).unwrap().loss.known = false;
     assert_keeps_waiting(world, Some("ana"));
 }
 

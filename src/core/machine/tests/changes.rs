@@ -7,7 +7,7 @@ use crate::model::change::Change;
 use crate::model::checks::Check;
 use crate::model::checks::CheckResult;
 use crate::model::command::{Command, PauseScope, Unpause};
-use crate::model::decision::{Choice, Decision, Verdict};
+use crate::model::decision::{Choice, Decision};
 use crate::model::promotion::Kind;
 use crate::model::scope::Mode;
 use crate::types::region::{Link, RegionName};

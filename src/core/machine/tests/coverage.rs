@@ -2,7 +2,7 @@
 
 use super::world::{EAST, WEST, World};
 use crate::model::change::Change;
-use crate::model::decision::{Choice, Decision, PredicateName, Verdict};
+use crate::model::decision::{Choice, Decision, PredicateName};
 use crate::model::promotion::Kind;
 use crate::model::report::WorkerReport;
 use crate::model::scope::Mode;

@@ -69,7 +69,7 @@ fn drill_is_skipped_while_a_third_region_is_down() {
     let mut world = world_with_drill(Mode::Approve);
     world.workers.get_mut("eu-west-1").unwrap().up = false;
     world.advance(Millis::secs(5));
-    world.machine.drills.get_mut(&warm()).unwrap().due = world.wall() + Millis::mins(1);
+    world.machine.planned.drills.get_mut(&warm()).unwrap().due = world.wall() + Millis::mins(1);
     world.advance(Millis::mins(3));
     let report = last_report(&world);
     assert!(

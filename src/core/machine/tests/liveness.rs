@@ -134,7 +134,7 @@ fn an_idle_job_is_switched_over_without_a_lease_once_it_is_approved() {
     let job = ScopeId::new(Tier::App, "report");
     let mut world = World::of(job.clone(), EAST, Mode::Approve);
     world.advance(Millis::secs(2));
-    world.machine.scopes.get_mut(&job).unwrap().kept_until = Some(KeptUntil::NextRun);
+    world.machine.leases.scopes.get_mut(&job).unwrap().kept_until = Some(KeptUntil::NextRun);
     let id = world.switchover(WEST);
     world.advance(Millis::secs(5));
     assert_eq!(world.scope().assigned.as_str(), EAST);

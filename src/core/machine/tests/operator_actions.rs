@@ -1,10 +1,9 @@
 //! Tests that ordinary operator actions and mistakes do not stop writes, and that missed deadlines raise an alert.
 
-use super::world::{EAST, World, approve_command, config, promotion_request, warm};
+use super::world::{EAST, World, approve_command, promotion_request, warm};
 use crate::machine::diagnose::{Class, Diagnosis, diagnose};
 use crate::machine::notify::due::notices;
-use crate::model::command::{Command, CommandResult, Initialize, OpenSession, Outcome};
-use crate::model::config::{CLUSTER_VERSION, ClusterId};
+use crate::model::command::{Command, CommandResult, OpenSession, Outcome};
 use crate::model::notify::NoticeEvent;
 use crate::model::plan::Step;
 use crate::model::promotion::{self, Kind, State};

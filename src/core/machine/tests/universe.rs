@@ -1,11 +1,9 @@
 //! Tests of the pairs that a scope's holder selects under an approved rule.
 
 use super::administration::{restore, take_backup};
-use super::configuration::{edits, propose_edits};
 use super::topology::{apply, assignment};
 use super::world::{EAST, WEST, World, assert_refused, warm};
 use crate::model::command::{Command, CommandResult, RecordUniverse};
-use crate::model::config::ClusterConfig;
 use crate::model::config::market::Listing;
 use crate::model::record::Record;
 use crate::model::refusal::Refusal;
@@ -15,7 +13,6 @@ use crate::model::universe::{
     UniverseRule, UniverseSpan,
 };
 use crate::model::users::Actor;
-use crate::types::amount::Amount;
 use crate::types::codec;
 use crate::types::symbol::Symbol;
 use crate::types::time::{Millis, WallTime};

@@ -13,7 +13,7 @@ use crate::model::command::{
     Approve, ApproveRules, Command, CommandResult, EndSession, Initialize, NotificationResult,
     Outcome, ProposeRules, Release, Report, RequestPromotion, SetLink,
 };
-use crate::model::config::{CLUSTER_VERSION, ClusterConfig, ClusterId, Limits, RegionConfig};
+use crate::model::config::{ClusterConfig, ClusterId, Limits, RegionConfig};
 use crate::model::decision::Decision;
 use crate::model::notify::{CallKey, Driver, Notify, Way};
 use crate::model::promotion::{Kind, Promotion, PromotionId};

@@ -14,7 +14,6 @@ use crate::model::rules::RuleOutcome;
 use crate::model::scope::ScopeId;
 use crate::types::parse::ParseError;
 use crate::types::region::RegionName;
-use crate::types::text::raw_reason;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;

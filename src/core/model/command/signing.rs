@@ -1,6 +1,5 @@
 //! The payloads of the commands for signed approvals.
 
-use super::Initialize;
 use crate::model::revocation::RevokedCertificate;
 use crate::model::statement::{ProposalId, Purpose, SignedStatement};
 use crate::model::worker_key::TlsKeyProof;

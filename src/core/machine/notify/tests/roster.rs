@@ -165,7 +165,7 @@ fn change_that_needs_only_its_requester_pages_only_if_it_stays_unsigned() {
     assert_eq!(due_deliveries(&world.machine), [], "ana is about to sign");
     skip(&mut world, Millis::secs(10));
     let set_needed = |world: &mut World, count| {
-        world.machine.rules.get_mut(&rule).unwrap().people_needed = count;
+        world.machine.rules.changes.get_mut(&rule).unwrap().people_needed = count;
     };
     assert_eq!(due_deliveries(&world.machine).len(), 1, "it needs ben too");
     set_needed(&mut world, 1);

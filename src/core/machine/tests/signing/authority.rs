@@ -140,7 +140,7 @@ fn rules_need_the_quorum_even_if_one_user_may_move_every_scope() {
     let mut world = World::running(Mode::Approve);
     let policies = world.machine.cluster.as_mut().unwrap().config.scopes.values_mut();
     policies.for_each(|policy| policy.people = 1);
-    world.machine.scopes.values_mut().for_each(|scope| scope.policy.people = 1);
+    world.machine.leases.scopes.values_mut().for_each(|scope| scope.policy.people = 1);
     world.enable_signing(BOTH);
     let becomes = world.machine.user(&"root".into()).cloned();
     let admin = Edit::Person { id: "service:admin".into(), was: None, becomes };

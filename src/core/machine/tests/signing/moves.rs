@@ -214,7 +214,7 @@ fn signed_drain_and_schedule_cover_their_moves() {
     world.advance(Millis::secs(50));
     assert_eq!(world.holder(), Some(EU.into()));
     assert!(
-        world.machine.signing.statements.is_empty(),
+        world.machine.roster.signing.statements.is_empty(),
         "ended requests leave no statement behind"
     );
 }

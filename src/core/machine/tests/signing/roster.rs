@@ -4,7 +4,7 @@ use super::*;
 use crate::machine::tests::world::{EAST, EU, WEST, assert_refused, config};
 use crate::model::command::signing::Revoke;
 use crate::model::command::{DenyRules, Initialize, RemoveNode};
-use crate::model::config::{CLUSTER_VERSION, ClusterId};
+use crate::model::config::ClusterId;
 use crate::model::enrollment::{Invite, Join};
 use crate::model::membership::MemberChange;
 use crate::model::revocation::RevokedCertificate;

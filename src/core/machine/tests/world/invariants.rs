@@ -114,45 +114,45 @@ impl Machine {
         match key {
             RecordKey::Clock | RecordKey::AuditHead => {}
             RecordKey::Cluster => self.cluster = None,
-            RecordKey::Region(name) => drop(self.regions.remove(name)),
+            RecordKey::Region(name) => drop(self.health.regions.remove(name)),
             RecordKey::Session(key) => {
-                if let Some(session) = self.sessions.remove(key) {
+                if let Some(session) = self.leases.sessions.remove(key) {
                     self.index.remove_session(&session);
                 }
             }
             RecordKey::Scope(id) => {
-                if let Some(scope) = self.scopes.remove(id) {
+                if let Some(scope) = self.leases.scopes.remove(id) {
                     let holder = scope.lease.map(|lease| lease.holder);
                     self.index.update_holder(id, holder.as_ref(), None);
                 }
             }
-            RecordKey::Promotion(id) => drop(self.promotions.remove(id)),
+            RecordKey::Promotion(id) => drop(self.promotions.all.remove(id)),
             RecordKey::Request(key) => drop(self.requests.remove(key)),
-            RecordKey::Review(id) => drop(self.reviews.remove(id)),
-            RecordKey::Audit(seq) => drop(self.audit.remove(seq)),
-            RecordKey::Rule(id) => drop(self.rules.remove(id)),
-            RecordKey::Retired(id) => drop(self.retired_scopes.remove(id)),
-            RecordKey::Incident(subject) => drop(self.incidents.remove(subject)),
-            RecordKey::Restored => self.restored = None,
-            RecordKey::Preference => self.preferred_leader_regions.clear(),
-            RecordKey::Receipt(call) => drop(self.receipts.remove(call)),
-            RecordKey::Drain(region) => drop(self.drains.remove(region)),
-            RecordKey::Glass(id) => drop(self.unreviewed_break_glass.remove(id)),
-            RecordKey::Scheduled(id) => drop(self.schedule.remove(id)),
-            RecordKey::Reconciliation(id) => drop(self.reconciliations.remove(id)),
-            RecordKey::AuditMarks => self.audit_retention_marks.clear(),
-            RecordKey::Roster(_) => self.signing.chain = Default::default(),
-            RecordKey::Statement(id) => drop(self.signing.statements.remove(id)),
-            RecordKey::Proof(id) => drop(self.signing.proofs.remove(id)),
-            RecordKey::Enrollment => self.signing.enrollment = Default::default(),
-            RecordKey::Revocations => self.signing.revoked.clear(),
-            RecordKey::WorkerKeys => self.worker_keys.clear(),
-            RecordKey::LostSignatures => self.lost_signatures.clear(),
-            RecordKey::UserCertificates => self.user_certificates.clear(),
-            RecordKey::Drill(id) => drop(self.drills.remove(id)),
-            RecordKey::Job(id) => drop(self.job_runs.remove(id)),
+            RecordKey::Review(id) => drop(self.forks.reviews.remove(id)),
+            RecordKey::Audit(seq) => drop(self.audit.entries.remove(seq)),
+            RecordKey::Rule(id) => drop(self.rules.changes.remove(id)),
+            RecordKey::Retired(id) => drop(self.leases.retired_scopes.remove(id)),
+            RecordKey::Incident(subject) => drop(self.health.incidents.remove(subject)),
+            RecordKey::Restored => self.recovery.restored = None,
+            RecordKey::Preference => self.rules.preferred_leader_regions.clear(),
+            RecordKey::Receipt(call) => drop(self.notify.receipts.remove(call)),
+            RecordKey::Drain(region) => drop(self.planned.drains.remove(region)),
+            RecordKey::Glass(id) => drop(self.promotions.unreviewed_break_glass.remove(id)),
+            RecordKey::Scheduled(id) => drop(self.planned.schedule.remove(id)),
+            RecordKey::Reconciliation(id) => drop(self.forks.reconciliations.remove(id)),
+            RecordKey::AuditMarks => self.audit.marks.clear(),
+            RecordKey::Roster(_) => self.roster.signing.chain = Default::default(),
+            RecordKey::Statement(id) => drop(self.roster.signing.statements.remove(id)),
+            RecordKey::Proof(id) => drop(self.roster.signing.proofs.remove(id)),
+            RecordKey::Enrollment => self.roster.signing.enrollment = Default::default(),
+            RecordKey::Revocations => self.roster.signing.revoked.clear(),
+            RecordKey::WorkerKeys => self.roster.worker_keys.clear(),
+            RecordKey::LostSignatures => self.roster.lost_signatures.clear(),
+            RecordKey::UserCertificates => self.roster.user_certificates.clear(),
+            RecordKey::Drill(id) => drop(self.planned.drills.remove(id)),
+            RecordKey::Job(id) => drop(self.leases.job_runs.remove(id)),
             RecordKey::Universe(id, venue) => {
-                drop(self.universes.remove(&(id.clone(), venue.clone())))
+                drop(self.market.universes.remove(&(id.clone(), venue.clone())))
             }
         }
     }

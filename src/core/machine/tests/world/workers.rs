@@ -9,7 +9,6 @@ use crate::model::command::signing::OfferWorkerKey;
 use crate::model::command::{
     Command, CommandResult, Handover, OpenSession, Outcome, Release, Renew,
 };
-use crate::model::decision::Verdict;
 use crate::model::held_leases::HeldLeases;
 use crate::model::reconcile::ReconcileResult;
 use crate::model::report::{ScopeReport, Sealed, WorkerReport};
@@ -139,7 +138,7 @@ impl World {
             false => Command::Renew(renew.clone()),
         };
         if let Command::RenewChanges(changes) = &command {
-            assert_eq!(changes.expand(self.machine.sessions.get(&session)), Some(renew));
+            assert_eq!(changes.expand(self.machine.leases.sessions.get(&session)), Some(renew));
         }
         match self.propose(actor, command).answer {
             Ok(Outcome::Renewed(renewed)) => {
