@@ -2,10 +2,7 @@
 
 use crate::codec::RaftCodecError;
 use crate::disk_id::DiskId;
-use cryptorun_core::machine::Machine;
-use cryptorun_core::model::command::{ApproveRules, Command, ProposeRules};
 use cryptorun_core::model::config::CLUSTER_VERSION;
-use cryptorun_core::model::rules::RuleDiff;
 use cryptorun_platform::segments::{self, NoSpace};
 use std::path::PathBuf;
 

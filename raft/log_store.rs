@@ -12,8 +12,9 @@
 //! Entries since the last purge are cached in memory, and read from disk only at startup: there are few between
 //! snapshots.
 
-use crate::codec::log::cluster_version;
-use crate::codec::log::{LogRecord, decode_record, last_appended_index, purged_log_id, put_record};
+use crate::codec::log::{
+    LogRecord, cluster_version, decode_record, last_appended_index, purged_log_id, put_record,
+};
 use crate::disk_id::DiskId;
 use crate::error::RaftStartError;
 use crate::types::{EntryPayload, LeaderId, LogEntry, LogId, TypeConfig, Vote};
@@ -25,7 +26,7 @@ use cryptorun_platform::clock::{BootTime, Clock};
 use cryptorun_platform::disk::Disk;
 use cryptorun_platform::lock;
 use cryptorun_platform::segments::{
-    BatchBuffer, LogOffset, Owner, SegmentRecord, SegmentedLog, Settings, WriterMode,
+    BatchBuffer, LogOffset, Owner, RecoveredLog, SegmentRecord, SegmentedLog, Settings, WriterMode,
 };
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
@@ -131,14 +132,15 @@ impl LogStore {
             }
         }));
         let display_path = disk_id.display_path(dir);
-        let (log, records) = SegmentedLog::open(disk_id, dir, settings, writer_mode)?;
-        match records.iter().find_map(|record| cluster_version(&record.body)) {
+        let recovered = RecoveredLog::read(disk_id, dir, settings)?;
+        match recovered.records.iter().find_map(|record| cluster_version(&record.body)) {
             Some(version) if version > CLUSTER_VERSION => {
                 return Err(RaftStartError::LaterRelease { path: display_path, version });
             }
-            None if !records.is_empty() => return Err(RaftStartError::EarlierRelease),
+            None if !recovered.records.is_empty() => return Err(RaftStartError::EarlierRelease),
             _ => {}
         }
+        let (log, records) = recovered.start(writer_mode)?;
         let has_disk_id = lock(&cache).replay(&records, &display_path)?;
         let store =
             Self { log, cache, purge_gate, clock: None, is_saving_vote: watch::Sender::default() };

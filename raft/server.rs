@@ -16,7 +16,6 @@ use cryptorun_platform::identity::IdentityClass;
 use cryptorun_platform::lock;
 use cryptorun_platform::net::{Duplex, Peer, PeerHandler, ServiceError};
 use futures_util::StreamExt;
-use openraft::raft::AppendError;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 

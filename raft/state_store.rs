@@ -6,9 +6,8 @@
 //! Each batch contains the changed records together with the resulting applied state, so after a crash the store holds
 //! a consistent earlier state.
 
-use crate::codec::RaftCodecError;
-use crate::codec::record;
 use crate::codec::snapshot::{AppliedState, decode_applied_state, encode_applied_state};
+use crate::codec::{RaftCodecError, record};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::record::RecordKey;
 use cryptorun_platform::disk::private;

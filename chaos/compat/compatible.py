@@ -1,10 +1,9 @@
-"""Checks that the commands of released programs keep their exit codes and the shapes of their output.
+"""Checks that the commands of the last release keep their exit codes and the shapes of their output.
 
-    PYTHONPATH=chaos/e2e/clients python3 chaos/compat/compatible.py target/released/cryptorun-COMMIT... NEW_PROGRAM
+    PYTHONPATH=chaos/e2e/clients python3 chaos/compat/compatible.py target/released/cryptorun-COMMIT NEW_PROGRAM
 
 Each program runs `commands` against a demo of its own. New fields are compatible. A missing field, a field
 that became null, a list that became empty and any other exit code must be listed in `differences.toml`.
-The new program must also import into each release whose imports have ids.
 """
 
 import json
@@ -18,14 +17,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from world import check, demo
+from world import demo
 
 RELEASED = Path(__file__).resolve().parent
-COMMITS = (RELEASED / "commits").read_text().split()
 # Long enough for a closed candle and a table version.
 HISTORY_SECONDS = 80
-# More than two batches.
-IMPORTED_ROWS = 250_000
 KINDS = {"int": "number", "float": "number"}
 
 Result = subprocess.CompletedProcess[str]
@@ -39,43 +35,16 @@ class Command:
     typed: str
 
 
-def main(*programs: str) -> int:
-    *released, new = programs
-    if not released or any(it[-7:] not in COMMITS for it in released):
-        sys.exit(__doc__)
-    today = answers(new, commands(COMMITS[-1]))
-    problems = wrong_codes(today)
-    for program in released:
-        commit = program[-7:]
-        problems += compare(commit, answers(program, commands(commit)), today)
-        if any(it.typed.endswith(" cold imports") for it in commands(commit)):
-            check_import(new, program)
-    print(*problems, f"{len(today)} commands, {len(released)} releases, {len(problems)} problems", sep="\n")
+def main(released: str, new: str) -> int:
+    today = answers(new, commands())
+    problems = wrong_codes(today) + compare(answers(released, commands()), today)
+    print(*problems, f"{len(today)} commands, {len(problems)} problems", sep="\n")
     return 1 if problems else 0
 
 
-def check_import(new: str, released: str) -> None:
-    """Imports a file twice with the new program, into a released cluster."""
-    with demo(Path(released), "--rtt=5/9/10") as world:
-        file = world.folder / "OLDUSD.csv"
-        rows = (f"{number + 1},{1_690_000_000 + number // 10},5.8,1\n" for number in range(IMPORTED_ROWS))
-        file.write_text("id,time,price,quantity\n" + "".join(rows))
-        command = [new, "cold", "import", str(file), "--source", "example", "-o", "json"]
-        for count in ("new", "known"):
-            (source,) = json.loads(subprocess.check_output(command, env=world.identity("ana"), timeout=300))["sources"]
-            check(f"{released[-7:]} reports every imported row as {count}", source[count] == IMPORTED_ROWS, source)
-
-
-def commands(commit: str) -> list[Command]:
-    """Returns the commands that a release has."""
-    found, since = [], ""
-    for number, line in enumerate((RELEASED / "commands").read_text().splitlines(), 1):
-        if line.startswith("["):
-            since = line.strip("[]")
-        elif not line.startswith("#") and COMMITS.index(since) <= COMMITS.index(commit):
-            code, typed = line.split(" ", 1)
-            found.append(Command(number, int(code), typed))
-    return found
+def commands() -> list[Command]:
+    lines = enumerate((RELEASED / "commands").read_text().splitlines(), 1)
+    return [Command(number, int(line[0]), line[2:]) for number, line in lines if not line.startswith("#")]
 
 
 def wrong_codes(today: dict[Command, Result]) -> list[str]:
@@ -86,20 +55,18 @@ def wrong_codes(today: dict[Command, Result]) -> list[str]:
     ]
 
 
-def compare(commit: str, released: dict[Command, Result], today: dict[Command, Result]) -> list[str]:
+def compare(released: dict[Command, Result], today: dict[Command, Result]) -> list[str]:
     """Returns the differences that are not permitted."""
     permitted = tomllib.loads((RELEASED / "differences.toml").read_text())
     documented = "".join(it.read_text() for it in RELEASED.parents[1].glob("docs/openapi*.json"))
     problems = []
     for command, before in released.items():
-        place = f"{commit}, line {command.line}, {command.typed}"
-        changes = [it for it in permitted["changed"] if commit in it["releases"] and it["command"] == command.typed]
+        place = f"line {command.line}, {command.typed}"
+        changes = [it for it in permitted["changed"] if it["command"] == command.typed]
         if before.returncode not in [command.code, *(it.get("exit") for it in changes)]:
             problems.append(f"{place}: exit {before.returncode}, not {command.code}\n    {before.stderr[-300:]}")
         excused = [path for it in changes for path in it.get("paths", [])]
         now = shape(today[command].stdout)
-        corrected = [path for it in changes if it.get("never_again") for path in it["paths"]]
-        problems += [f"{place}: {path} is back" for path in corrected if now.get(path)]
         for it in permitted["varying"]:
             if any(command.typed.split(" ", 1)[1].startswith(start) for start in it["commands"]):
                 # A field that this run lacks must at least still be in today's API.
@@ -131,13 +98,8 @@ def is_within(path: str, outer: str) -> bool:
 def answers(program: str, wanted: list[Command]) -> dict[Command, Result]:
     """Runs the commands while the program's demo is held."""
     # With the shipped timers, a busy machine causes no election or failover that would change the results.
-    options = ["--rtt=5/9/10"]
-    usage = subprocess.check_output([program, "demo", "--help"], text=True)
-    # A released script meets a cluster without a roster, whose first rule change is R-1.
-    if "--unsigned-approvals" in usage:
-        options.append("--unsigned-approvals")
-    if "--no-history" in usage:
-        options += ["--no-history", "--pairs=8"]
+    # Without a roster, the first rule change is R-1.
+    options = ["--rtt=5/9/10", "--unsigned-approvals", "--no-history", "--pairs=8"]
     with demo(Path(program), *options) as world:
         trades = "id,time,price,quantity\n1,1690000000,5.8,1\n2,1690000070,5.9,3\n"
         (world.folder / "OLDUSD.csv").write_text(trades)

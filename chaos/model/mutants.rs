@@ -8,7 +8,6 @@ use crate::facts::Fact;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::decide::{MoveRequest, decide};
 use cryptorun_core::model::command::{Command, CommandResult, StepDone, StepFailed};
-use cryptorun_core::model::decision::Verdict;
 use cryptorun_core::model::plan::Step;
 use cryptorun_core::model::promotion::{Promotion, PromotionOutcome as Ended, State, StepState};
 use cryptorun_core::model::record::Record;

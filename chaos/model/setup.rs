@@ -8,9 +8,7 @@ use cryptorun_core::model::checks::{Check, CheckResult};
 use cryptorun_core::model::command::{
     Command, Initialize, OpenSession, Renew, Renewed, RequestPromotion,
 };
-use cryptorun_core::model::config::{
-    CLUSTER_VERSION, ClusterConfig, ClusterId, Limits, RegionConfig,
-};
+use cryptorun_core::model::config::{ClusterConfig, ClusterId, Limits, RegionConfig};
 use cryptorun_core::model::held_leases::HeldLeases;
 use cryptorun_core::model::notify::Notify;
 use cryptorun_core::model::promotion::Kind;

@@ -5,8 +5,7 @@ use crate::setup;
 use cryptorun_core::machine::{Machine, diagnose};
 use cryptorun_core::model::command::Command;
 use cryptorun_core::model::promotion::{Kind, Promotion, PromotionOutcome, State};
-use cryptorun_core::model::scope::KeptUntil;
-use cryptorun_core::model::scope::{Mode, Scope};
+use cryptorun_core::model::scope::{KeptUntil, Mode, Scope};
 use cryptorun_core::model::users::Actor;
 
 /// Returns the situations that were reached when `command` changed the state machine from `before` to `after`.

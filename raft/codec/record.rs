@@ -1,7 +1,7 @@
 //! Encoding of state machine records: ordered keys, and values with named fields.
 
-use super::frame::{self, FieldReader, FrameKind, RaftCodecError};
-use super::{get, put};
+use super::frame::{self, FrameKind, RaftCodecError};
+use super::put;
 use cryptorun_core::model::record::{Record, RecordKey, RecordRef};
 use cryptorun_core::types::codec::{get_named, put_named};
 

@@ -13,7 +13,7 @@ use crate::{audit_log, divergence};
 use cryptorun_core::migrate::{MigrateError, Replay};
 use cryptorun_core::model::audit::AuditEntry;
 use cryptorun_platform::Platform;
-use cryptorun_platform::segments::{SegmentedLog, Settings};
+use cryptorun_platform::segments::{RecoveredLog, Settings};
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -66,13 +66,16 @@ impl EarlierNode {
         dir: &Path,
         store: &dyn StateStore,
     ) -> Result<Self, UpgradeError> {
-        let open = |name: &str| {
-            let (disk, mode) = (platform.disk.clone(), settings.writer_mode(platform));
-            SegmentedLog::open(disk, dir.join(name), Settings::new(settings.owner()), mode)
+        let read = |name: &str| {
+            RecoveredLog::read(
+                platform.disk.clone(),
+                dir.join(name),
+                Settings::new(settings.owner()),
+            )
         };
-        let ((segments, records), (_, audit_records)) = (open("log")?, open("audit")?);
+        let (segments, audit_records) = (read("log")?, read("audit")?.records);
         let mut log = Log::default();
-        records.iter().try_for_each(|record| log.add(&record.body))?;
+        segments.records.iter().try_for_each(|record| log.add(&record.body))?;
         let entries = audit_records
             .iter()
             .map(|record| audit_log::decode(&record.body).map(|it| (it.seq, it)));
@@ -155,9 +158,9 @@ fn newest_base(
 ) -> Result<Base, UpgradeError> {
     let folder = dir.join("snapshots");
     let mut bases = vec![Base::default()];
-    for name in
-        platform.disk.list(&folder)?.iter().filter(|name| name.ends_with(crate::snapshot::SUFFIX))
-    {
+    let names =
+        if platform.disk.exists(&folder)? { platform.disk.list(&folder)? } else { Vec::new() };
+    for name in names.iter().filter(|name| name.ends_with(crate::snapshot::SUFFIX)) {
         bases.extend(usable(name, read_snapshot(&platform.disk.read(&folder.join(name))?)));
     }
     let stored = usable("the state store", read_store(store));

@@ -19,11 +19,8 @@ use crate::types::{
     StoredMembership, Vote,
 };
 use cryptorun_core::machine::Machine;
-use cryptorun_core::model::command::{ApproveRules, Command, Deny, ProposeRules};
-use cryptorun_core::model::config::{CLUSTER_VERSION, Cluster};
-use cryptorun_core::model::record::{Record, RecordKey};
-use cryptorun_core::model::refusal::Refusal;
-use cryptorun_core::model::rules::{self, RuleChange, RuleDiff, RuleState};
+use cryptorun_core::model::command::{Command, Deny};
+use cryptorun_core::model::record::RecordKey;
 use cryptorun_core::types::position::Hash;
 use openraft::raft::{AppendError, ConflictHint, TransferLeaderError};
 use proptest::prelude::*;
@@ -310,7 +307,7 @@ fn messages_and_snapshots_keep_their_bytes() {
         ("appended higher", rpc::encode_append_reply(&Err(AppendError::HigherVote(vote)))),
         ("ask vote", rpc::encode_vote_request(&ask)),
         ("voted", rpc::encode_vote_reply(&voted)),
-        ("progress with history", rpc::encode_progress(&progress)),
+        ("progress", rpc::encode_progress(&progress)),
         ("chunk", rpc::encode_chunk(&chunk)),
         ("taken next", rpc::encode_chunk_reply(&ChunkReply::Next(9))),
         ("taken done", rpc::encode_chunk_reply(&ChunkReply::Done(vote))),

@@ -5,6 +5,7 @@ use crate::codec::frame::{self, FrameKind};
 use crate::codec::log::{self, MEMBERSHIP_ENTRY_TAG, NORMAL_ENTRY_TAG};
 use crate::migrate::{EarlierNode, UpgradeError, move_aside};
 use crate::types::Membership;
+use cryptorun_core::model::config::CLUSTER_VERSION;
 use cryptorun_core::types::time::Stamp;
 use cryptorun_platform::segments::Settings;
 use std::path::Path;

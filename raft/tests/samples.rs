@@ -4,15 +4,13 @@ use cryptorun_core::machine::Machine;
 use cryptorun_core::model::approvals::Approval;
 use cryptorun_core::model::audit::{AuditHead, Mark};
 use cryptorun_core::model::break_glass::BrokenGlass;
-use cryptorun_core::model::checks::Check;
-use cryptorun_core::model::checks::CheckResult;
+use cryptorun_core::model::checks::{Check, CheckResult};
 use cryptorun_core::model::command::signing::{
     DeliverCertificate, OfferKey, OfferRoster, OfferWorkerKey, Revoke, Sign,
 };
 use cryptorun_core::model::command::*;
 use cryptorun_core::model::config::{Cluster, ClusterConfig, ClusterId, Limits, RegionConfig};
 use cryptorun_core::model::data_act::DataPermit;
-use cryptorun_core::model::decision::Verdict;
 use cryptorun_core::model::diagnosis::IncidentCause;
 use cryptorun_core::model::drain::{Drain, Stage};
 use cryptorun_core::model::drill::{
@@ -23,9 +21,8 @@ use cryptorun_core::model::incident::{CloseIncident, IncidentRecord, OpenInciden
 use cryptorun_core::model::job::JobRun;
 use cryptorun_core::model::loss::Loss;
 use cryptorun_core::model::membership::MemberChange;
-use cryptorun_core::model::notify::OnSilence;
 use cryptorun_core::model::notify::{
-    CallKey, Driver, EscalationLevel, NoticeEvent, NoticeKey, Notify, Receipt, Way,
+    CallKey, Driver, EscalationLevel, NoticeEvent, NoticeKey, Notify, OnSilence, Receipt, Way,
 };
 use cryptorun_core::model::plan::{Plan, Step};
 use cryptorun_core::model::promotion::{

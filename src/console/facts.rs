@@ -7,7 +7,7 @@
 use cryptorun_core::model::checks::{Check, CheckStatus};
 use cryptorun_core::model::decision::{Decision, PredicateName, Verdict};
 use cryptorun_core::model::loss::Loss;
-use cryptorun_core::model::promotion::{Difference, Kind};
+use cryptorun_core::model::promotion::{Difference, Kind, TermChange};
 use cryptorun_core::model::scope::Phase;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::wire::Status;
@@ -42,22 +42,22 @@ impl Facts {
     pub fn differences(&self, decision: &Decision, status: &Status) -> Vec<Difference> {
         let (now, tier) = (Self::of(decision, status), decision.scope.tier);
         let mut found = Vec::new();
-        let mut add = |field: &str, bound, now| {
-            let change = format!("{field} was {bound}, and is now {now}").into();
+        if now.plan != self.plan {
+            found.push(TermChange::Plan { was: self.plan, now: now.plan }.into());
+        }
+        let mut add = |field: &str, subject: &str, bound, now| {
+            let change = format!("{subject} was {bound}, and is now {now}").into();
             found.push(Difference { field: field.to_owned(), bound, now, change })
         };
-        if now.plan != self.plan {
-            add("plan", self.plan.short(), now.plan.short());
-        }
         if now.loss.exceeds(&self.loss) {
-            add("loss", self.loss.describe(tier), now.loss.describe(tier));
+            add("loss", "the possible loss", self.loss.describe(tier), now.loss.describe(tier));
         }
         for (name, verdict) in now.verdicts.iter().filter(|(_, verdict)| **verdict != Verdict::Yes)
         {
             let shown = self.verdicts.get(name);
             if shown != Some(verdict) {
                 let shown = shown.map_or("absent", |it| verdict_label(*it));
-                add(name, shown.to_owned(), verdict_label(*verdict).to_owned());
+                add(name, name, shown.to_owned(), verdict_label(*verdict).to_owned());
             }
         }
         found

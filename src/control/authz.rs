@@ -6,8 +6,7 @@ use crate::routes::{Route, route};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::renewal::RenewChanges;
 use cryptorun_core::model::command::{
-    AuditDataAct, Command, CompareTrades, EndSession, Handover, Initialize, RecordUniverse,
-    Release, Renew,
+    AuditDataAct, Command, CompareTrades, EndSession, Handover, RecordUniverse, Release, Renew,
 };
 use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::model::roster::change::RosterChange;

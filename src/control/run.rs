@@ -23,7 +23,7 @@ use cryptorun_platform::metrics::Metrics;
 use cryptorun_platform::shutdown::Shutdown;
 use cryptorun_platform::tls::{Expect, Protocol, TlsError, TlsStore};
 use cryptorun_platform::{Platform, boxed, systemd};
-use cryptorun_raft::{Member, Node, RaftSettings, SledStore};
+use cryptorun_raft::{Member, Node, RaftSettings};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};

@@ -16,7 +16,7 @@ pub use scopes::{
 
 use crate::caller::Caller;
 use crate::log::{ReadInfo, Voters};
-use cryptorun_core::controller::incident::{ActiveIncident, LocalView, incidents};
+use cryptorun_core::controller::incident::{LocalView, incidents};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::diagnose::{
     CLOCK_CRITICAL_MS, Class, Diagnosis, diagnose, health, node_clock_offset,

@@ -178,6 +178,41 @@ impl Drop for Handle {
     }
 }
 
+/// A log that has been read and locked, and has no writer yet. Dropping it releases the lock at once.
+pub struct RecoveredLog {
+    recovered: recover::Recovered,
+    settings: Settings,
+    /// The records selected by [`Settings::replay`].
+    pub records: Vec<SegmentRecord>,
+}
+
+impl RecoveredLog {
+    pub fn read(
+        disk: Arc<dyn Disk>,
+        dir: impl Into<PathBuf>,
+        settings: Settings,
+    ) -> Result<Self, SegmentOpenError> {
+        let mut records = Vec::new();
+        let recovered =
+            recover::recover(disk, dir.into(), &settings, |record| records.push(record))?;
+        Ok(Self { recovered, settings, records })
+    }
+
+    /// See [`SegmentedLog::synced_batches`].
+    pub fn synced_batches(&self) -> u64 {
+        self.recovered.next_batch
+    }
+
+    /// Starts the writer.
+    pub fn start(
+        self,
+        mode: WriterMode,
+    ) -> Result<(SegmentedLog, Vec<SegmentRecord>), SegmentOpenError> {
+        let shared = driver::start(self.recovered, self.settings, mode)?;
+        Ok((SegmentedLog { handle: Arc::new(Handle(shared)) }, self.records))
+    }
+}
+
 impl SegmentedLog {
     /// Opens or creates the log in `dir`, and returns the records selected by [`Settings::replay`].
     pub fn open(
@@ -186,9 +221,7 @@ impl SegmentedLog {
         settings: Settings,
         mode: WriterMode,
     ) -> Result<(Self, Vec<SegmentRecord>), SegmentOpenError> {
-        let mut records = Vec::new();
-        let log = Self::open_with(disk, dir, settings, mode, |record| records.push(record))?;
-        Ok((log, records))
+        RecoveredLog::read(disk, dir, settings)?.start(mode)
     }
 
     /// Like [`SegmentedLog::open`], but passes records to `visit` one at a time, for logs larger than memory. Records

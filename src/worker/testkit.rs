@@ -34,7 +34,7 @@ use cryptorun_client::session::control::{Call, CallFailed, Caller, Control};
 use cryptorun_core::controller::directive::{Directive, DirectivePeer, Want};
 use cryptorun_core::model::checks::{Check, CheckResult};
 use cryptorun_core::model::command::{Extended, Outcome, Renewed};
-use cryptorun_core::model::config::{CLUSTER_VERSION, ClusterId, Limits};
+use cryptorun_core::model::config::{ClusterId, Limits};
 use cryptorun_core::model::data_act::DataAct;
 use cryptorun_core::model::reconcile::Order;
 use cryptorun_core::model::report::WorkerReport;

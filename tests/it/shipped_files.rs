@@ -1,6 +1,7 @@
 //! Tests that the files shipped in `config/` are valid and consistent with the code and the manual.
 
 use crate::program::{run, write_file};
+use cryptorun_core::model::severity::Severity;
 use cryptorun_platform::metrics::DECLARED;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -69,13 +70,12 @@ fn documented_alertmanager_routes_cover_every_actionable_severity() {
         std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap()
     };
     let page = read("docs/notifications.md");
-    let matchers = page.split("severity=~\"").skip(1).filter_map(|rest| rest.split('"').next());
-    let routed: BTreeSet<&str> = matchers.flat_map(|it| it.split('|')).collect();
-    let (rules, driver) =
-        (read("config/prometheus/alerts.yaml"), read("src/control/drivers/alertmanager.rs"));
+    let routed: BTreeSet<&str> =
+        page.split("severity=\"").skip(1).filter_map(|rest| rest.split('"').next()).collect();
+    let rules = read("config/prometheus/alerts.yaml");
     let of_rules =
         rules.split("severity: ").skip(1).filter_map(|rest| rest.split_whitespace().next());
-    let of_driver = driver.split("(\"Cryptorun").skip(1).filter_map(|rest| rest.split('"').nth(2));
+    let of_driver = [Severity::Page, Severity::Ticket, Severity::Info].map(Severity::as_str);
     let sent = of_rules.map(|it| it.trim_end_matches([',', '}'])).chain(of_driver);
     assert_eq!(sent.filter(|it| !["none", "info"].contains(it)).collect::<BTreeSet<_>>(), routed);
 }

@@ -163,7 +163,6 @@ class Trial:
             "roster": ({"remove_worker": {"worker": self.worker_id}}, WAITS),
             "members": ({"remove": {"region": WEST, "node": 2}}, WAITS),
             "data": ({"scope": "cold/global", "action": "mark_lost", "details": ["a file"]}, WAITS),
-            "cluster_version": ({"to": self.read("cluster")["version"] + 1}, "conflict"),
             "restore": (None, "conflict"),
             "adopt": (None, "invalid"),
         }

@@ -33,7 +33,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 const HTTP_ALPN: &[u8] = b"http/1.1";
-const FRAMED_ALPN: &[u8] = b"cryptorun-framed/1";
+const FRAMED_ALPN: &[u8] = cryptorun_platform::tls::FRAMED_PROTOCOL.as_bytes();
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for a rejection to appear in the metrics or the audit log. The server counts a rejection shortly
 /// after the client sees the failure.

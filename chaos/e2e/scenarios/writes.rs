@@ -120,7 +120,9 @@ pub async fn find_lost_writes(
     acknowledged: &AcknowledgedWrites,
     concurrency: usize,
 ) -> Vec<String> {
-    let last = acknowledged.values().map(|ack| ack.index).max().unwrap_or(0);
+    // Log indexes begin anew at an upgrade, so an earlier write's index can be higher than the present one.
+    let present = world.status().await.map_or(u64::MAX, |it| it.at.index);
+    let last = acknowledged.values().map(|ack| ack.index).max().unwrap_or(0).min(present);
     let lookups = stream::iter(acknowledged).map(|(key, ack)| look_up(world, key, *ack, last));
     let results: Vec<Result> = lookups.buffer_unordered(concurrency).collect().await;
     results.into_iter().filter_map(|result| Some(result.err()?.to_string())).collect()
@@ -131,7 +133,9 @@ async fn look_up(world: &World, key: &str, ack: WriteAck, wait_index: u64) -> Re
     for (node, region) in REGIONS.iter().enumerate() {
         let found =
             world.ana().get_from_node::<RecordedRequest>(node, &path).await.map(|it| it.index);
-        if !found.as_ref().is_ok_and(|at| *at == ack.index || ack.retried && *at < ack.index) {
+        if !found.as_ref().is_ok_and(|at| {
+            *at == ack.index || ack.retried && !(ack.index..=wait_index).contains(at)
+        }) {
             return fail(format!(
                 "{key} was acknowledged at {}, {region} has {found:?}",
                 ack.index

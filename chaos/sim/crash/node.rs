@@ -2,8 +2,7 @@
 
 use super::component::{Component, RecoveryError, block_on_paused};
 use cryptorun_core::model::audit;
-use cryptorun_core::model::command::Initialize;
-use cryptorun_core::model::command::{Command, OpenSession};
+use cryptorun_core::model::command::{Command, Initialize, OpenSession};
 use cryptorun_core::model::config::{ClusterConfig, ClusterId, Limits};
 use cryptorun_core::model::notify::Notify;
 use cryptorun_core::model::session::{SessionKey, WorkerAddresses};

@@ -12,7 +12,7 @@ use super::packing::{pack, unpack};
 use super::source::VenueName;
 use crate::InvalidOption;
 use crate::tables::trades::synthetic_ids::{SEQUENCE_BITS, is_synthetic_id, synthetic_id_at};
-use crate::tables::trades::{Taker, TradeColumns, TradeValues};
+use crate::tables::trades::{Taker, TradeColumns};
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::wire::IdSpan;
 use std::collections::BTreeSet;

@@ -17,7 +17,7 @@ use cryptorun_core::model::config::edit::Edit;
 use cryptorun_core::model::roster::Roster;
 use cryptorun_core::model::rules::RuleDiff;
 use cryptorun_core::model::users::Role;
-use cryptorun_core::wire::{ClusterStatus, RuleAsked, RuleRequest};
+use cryptorun_core::wire::{RuleAsked, RuleRequest};
 use cryptorun_view::failure::settings_failure;
 use std::path::Path;
 

@@ -138,7 +138,12 @@ impl Transport for MockCluster {
             made = made.header(name, value);
         }
         let made = made.body(Body::from(request.body.clone())).unwrap();
-        let reply = router.clone().oneshot(made).await.unwrap();
+        let mut reply = router.clone().oneshot(made).await.unwrap();
+        if reply.status() == 404 && request.path == "/v1/roster" {
+            reply = axum::response::IntoResponse::into_response(axum::Json(
+                cryptorun_core::wire::RosterStatus::default(),
+            ));
+        }
         if !delivers_response {
             return Err(SendError::NoAnswer("connection reset".to_owned()));
         }

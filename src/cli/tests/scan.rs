@@ -2,14 +2,10 @@
 
 use super::harness::{MockCluster, TestNode, assert_contains, run, run_on, serve};
 use super::rendering::sessions;
-use axum::extract::RawQuery;
-use axum::http::StatusCode;
-use axum::routing::{MethodRouter, get};
-use axum::{Json, Router};
+use axum::Router;
+use axum::routing::MethodRouter;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::token::Token;
-use cryptorun_core::wire::Problem;
-use cryptorun_view::exit::Exit;
 use cryptorun_view::terminal::TerminalInfo;
 use insta::assert_snapshot;
 use serde_json::{Value, json};

@@ -3,7 +3,7 @@
 mod cluster;
 
 use super::fixtures;
-use super::harness::{MockCluster, assert_contains, run, serve};
+use super::harness::{assert_contains, serve};
 use super::rendering::regions;
 use axum::http::StatusCode;
 use axum::routing::post;
@@ -50,13 +50,6 @@ async fn enabling_shows_each_fingerprint_and_yields_a_verified_roster() {
     let json = cluster.expect("eve", "roster show -o json", Exit::Done).await;
     assert_eq!(serde_json::from_str::<serde_json::Value>(&json.out).unwrap()["last_hash"], first);
     assert_contains(&cluster.expect("ben", "whoami", Exit::Done).await.out, "it is in the roster");
-}
-
-#[tokio::test]
-async fn an_older_node_has_signed_approvals_off() {
-    let ran = run(&MockCluster::of(Router::new()), "cryptorun roster show").await;
-    assert_eq!(ran.exit, Exit::Done);
-    assert_contains(&ran.out, "signed approvals are off");
 }
 
 #[tokio::test]

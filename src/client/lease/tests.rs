@@ -87,7 +87,7 @@ fn failure_degrades_only_a_holder_and_clears_after_a_move() {
     let (candidate, clock) = candidate_holding_the_lease();
     candidate.set_failure(Some(("exited with code 3".to_owned(), true)));
     let report = candidate.scope_report();
-    assert_eq!(report.read_only_cause().as_deref(), Some("exited with code 3"));
+    assert_eq!(report.read_only_cause(), Some("exited with code 3"));
     clock.advance(Duration::from_secs(10));
     assert_eq!(candidate.scope_report().read_only_cause(), None);
     send_directive(

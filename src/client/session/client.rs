@@ -19,9 +19,8 @@ use crate::session::control::{Answer, Call, CallFailed, Caller, delete, post};
 use crate::session::state::{KnownPeople, SessionState};
 use cryptorun_core::controller::directive::Directive;
 use cryptorun_core::model::command::{Outcome, Renewed};
-use cryptorun_core::model::config::CLUSTER_VERSION;
-use cryptorun_core::model::config::ClusterId;
 use cryptorun_core::model::config::market::{Assignment, AssignmentVersion};
+use cryptorun_core::model::config::{CLUSTER_VERSION, ClusterId};
 use cryptorun_core::model::data_act::DataAct;
 use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::model::refusal::{DUPLICATE_WORKER, NOT_GRANTED};
@@ -39,9 +38,8 @@ use cryptorun_core::wire::{
     Accepted, HandoverRequest, OfferRosterRequest, OpenSessionRequest, Problem, ReleaseRequest,
     RenewAnswer, RenewRequest, SessionOpened,
 };
-use cryptorun_platform::boxed;
 use cryptorun_platform::clock::BootTime;
-use cryptorun_platform::{Platform, lock};
+use cryptorun_platform::{Platform, boxed, lock};
 use futures_util::StreamExt;
 use futures_util::future::join;
 use futures_util::stream::FuturesUnordered;

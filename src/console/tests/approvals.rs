@@ -24,7 +24,7 @@ async fn approval_and_request_are_refused_when_displayed_evidence_has_worsened()
     let changes: [(&str, Change); 5] = [
         ("loss was at most 14 candles", |it| decision(it).loss.rows += 1),
         ("is now unknown", |it| decision(it).loss = Loss::unknown()),
-        ("now has other steps", |it| decision(it).plan = fixtures::plan(Kind::Emergency)),
+        ("the plan has changed", |it| decision(it).plan = fixtures::plan(Kind::Emergency)),
         ("checks was inconclusive, and is now fail", |it| {
             decision(it).predicates[2].verdict = Verdict::No
         }),

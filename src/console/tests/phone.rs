@@ -14,7 +14,7 @@ use cryptorun_core::model::rules::RuleId;
 use cryptorun_core::model::statement::{ProposalId, Statement, action};
 use cryptorun_core::model::users::Role;
 use cryptorun_core::types::ssh::{PublicKey, challenge};
-use cryptorun_core::wire::{RosterStatus, StatementStatus};
+use cryptorun_core::wire::StatementStatus;
 use cryptorun_platform::identity::{IdentityClass, SpiffeId};
 use cryptorun_view::failure::Failure;
 use ring::digest::{SHA256, digest};
@@ -140,11 +140,10 @@ fn page_does_not_start_with_power_or_without_tls() {
 #[tokio::test(start_paused = true)]
 async fn page_does_not_start_above_reader_or_without_its_address() {
     type Change = fn(&mut Script);
-    let changes: [(&str, Change); 5] = [
+    let changes: [(&str, Change); 4] = [
         ("has the role operator", |it| it.role = Role::Operator),
         ("has the role backup", |it| it.role = Role::Backup),
         ("signed approvals are off", |it| it.roster = None),
-        ("signed approvals are off", |it| it.roster = Some(RosterStatus::default())),
         ("roster set --approval-page", |it| it.enrol_ben(&[], None)),
     ];
     for (expected, change) in changes {

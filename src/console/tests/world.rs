@@ -176,10 +176,7 @@ impl Script {
         self.requests += 1;
         let people_missing = self.statements.len() as u32;
         let value = match uri.path() {
-            "/v1/roster" | "/v1/statements" if self.roster.is_none() => {
-                return problem(404, "no such route");
-            }
-            "/v1/roster" => json!(self.roster),
+            "/v1/roster" => json!(self.roster.clone().unwrap_or_default()),
             "/v1/statements" => json!(self.statements),
             "/v1/statements/P-3" => json!(self.statements[0]),
             "/v1/status" if !self.has_quorum && !parameters.contains_key("consistency") => {

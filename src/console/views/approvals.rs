@@ -144,7 +144,7 @@ fn promotion(
                     }
                     ul.findings {
                         @for change in &status.differences {
-                            li { (badge(DisplaySeverity::Warn, "changed")) span { (change.field) " was " (change.bound) ", is " (change.now) } }
+                            li { (badge(DisplaySeverity::Warn, "changed")) span { (change.change) } }
                         }
                     }
                 }

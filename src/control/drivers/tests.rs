@@ -190,8 +190,8 @@ fn json_and_alerts_have_a_link_only_if_the_notice_has_one() {
 #[test]
 fn roster_alerts_page_only_if_they_are_urgent() {
     for (event, urgent, name, severity) in [
-        ("recovery", true, "CryptorunRecoveryWaits", "critical"),
-        ("roster_changed", true, "CryptorunRosterChanged", "critical"),
+        ("recovery", true, "CryptorunRecoveryWaits", "page"),
+        ("roster_changed", true, "CryptorunRosterChanged", "page"),
         ("roster_changed", false, "CryptorunRosterChanged", "info"),
     ] {
         let sent = NoticeSent { urgent, ..notice(event) };

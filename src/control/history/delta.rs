@@ -7,11 +7,10 @@
 
 use super::{HistoryLine, LineBody, OwnReport, Records, difference};
 use cryptorun_core::migrate::from_json;
-use cryptorun_core::model::promotion::{Promotion, PromotionId};
+use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::model::record::Clock;
-use cryptorun_core::model::report::RegionRecord;
-use cryptorun_core::model::scope::{Scope, ScopeId};
-use cryptorun_core::model::session::{Session, SessionKey};
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::model::session::SessionKey;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::WallTime;
 use serde::de::DeserializeOwned;

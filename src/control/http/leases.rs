@@ -8,6 +8,7 @@
 
 use super::sessions::event_stream;
 use super::{ApiCall, HttpState};
+use crate::log::wait_applied;
 use crate::problem::{ApiResult, RequestFailure};
 use crate::routes::route;
 use crate::service::Service;
@@ -28,6 +29,7 @@ use tokio_stream::wrappers::ReceiverStream;
 /// The time between `progress` events until the cluster is initialized and has its own timings.
 const DEFAULT_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Number of events buffered for a slow reader. Further changes wait in the [`LeaseWatch`].
 const READER_BUFFER_EVENTS: usize = 64;
 
@@ -46,6 +48,9 @@ pub(super) async fn watch(State(web): State<HttpState>, call: ApiCall) -> ApiRes
         return Err(RequestFailure::not_ready("this node has no quorum"));
     }
     refresh_clock(&service).await;
+    // An index that this node does not reach is from before a restore or an upgrade, where indexes begin anew.
+    let is_known = wait_applied(service.log(), watch_from.unwrap_or(0), CATCH_UP_TIMEOUT).await;
+    let watch_from = watch_from.filter(|_| is_known);
     let (first, from) = match service.deps().leases.start(watch_from) {
         WatchStart::Gone(index, state) => {
             return gone_response(&lease_event(&service, opened, index, state));

@@ -3,7 +3,6 @@
 use super::messages::{PeerReply, PeerRequest, Propose, encode};
 use crate::log::{CallError, Committed, Proposal, ReplicatedLog};
 use crate::problem::{ApiResult, RequestFailure};
-use bytes::Bytes;
 use cryptorun_core::types::codec::get_named;
 use std::time::Duration;
 

@@ -13,9 +13,8 @@ use cryptorun_core::types::name::Name;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{LogTime, Millis, Stamp, WallTime};
-use cryptorun_core::wire::{Credentials, NodeStatus, NoticeSent, Versions};
+use cryptorun_core::wire::{Credentials, NodeStatus, NoticeSent};
 use serde::{Deserialize, Serialize};
-use std::borrow::Cow;
 
 /// A message to another node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -20,7 +20,7 @@ use cryptorun_core::model::membership::MemberChange;
 use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::restore::NodeAddress;
 use cryptorun_core::model::users::{Actor, Role};
-use cryptorun_core::wire::{Accepted, AddMemberRequest, Versions};
+use cryptorun_core::wire::{Accepted, AddMemberRequest};
 use cryptorun_raft::DiskId;
 use std::time::Duration;
 

@@ -13,8 +13,7 @@ use cryptorun_core::model::command::{
 };
 use cryptorun_core::model::drill::DrillPlan;
 use cryptorun_core::model::promotion::{Kind, PromotionId};
-use cryptorun_core::model::refusal::Operation;
-use cryptorun_core::model::refusal::Refusal;
+use cryptorun_core::model::refusal::{Operation, Refusal};
 use cryptorun_core::model::rules::RuleDiff;
 use cryptorun_core::model::scope::{PAUSE_MAX, ScopeId, Tier};
 use cryptorun_core::model::statement::ProposalId;

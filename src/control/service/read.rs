@@ -17,8 +17,7 @@ use cryptorun_core::wire::{
     Consistency, Explanation, RegionStatus, ScopeStatus, SessionStatus, Status, UniverseStatus,
     WhoAmI,
 };
-use cryptorun_platform::boxed;
-use cryptorun_platform::lock;
+use cryptorun_platform::{boxed, lock};
 use serde::Deserialize;
 use std::time::Duration;
 

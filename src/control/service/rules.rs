@@ -15,8 +15,7 @@ use cryptorun_core::model::command::{
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::config::edit::Edit;
 use cryptorun_core::model::config::redacted::Secrets;
-use cryptorun_core::model::refusal::Operation;
-use cryptorun_core::model::refusal::Refusal;
+use cryptorun_core::model::refusal::{Operation, Refusal};
 use cryptorun_core::model::rules::{RuleChange, RuleDiff, RuleId};
 use cryptorun_core::model::statement::ProposalId;
 use cryptorun_core::model::users::Role;

@@ -58,7 +58,7 @@ fn scope_with_too_few_approvers_is_rejected() {
     let text = CLUSTER
         .replace("  ben: { roles: [approver] }\n  eve: { roles: [admin] }\n", "")
         .replace("    grants:\n      - { role: approver, tier: warm, region: us-west-2 }\n", "");
-    let cause = "1 may approve for warm/global, which needs 2 people: it could never be moved";
+    let cause = "moving warm/global needs 2 approvers, but only 1 would have the approver role";
     assert_rejected(&text, cause);
 }
 

@@ -8,7 +8,7 @@ use crate::service::ReadQuery;
 use cryptorun_core::controller::steps::due_commands;
 use cryptorun_core::model::application::JobState;
 use cryptorun_core::model::command::{Command, Initialize};
-use cryptorun_core::model::config::{CLUSTER_VERSION, ClusterId};
+use cryptorun_core::model::config::ClusterId;
 use cryptorun_core::model::job::JobResult;
 use cryptorun_core::model::report::{ScopeReport, Sealed, WorkerReport};
 use cryptorun_core::model::scope::{ScopeId, ScopePolicy};
@@ -184,9 +184,11 @@ async fn failed_or_skipped_job_pages_until_a_run_succeeds() {
         (3, JobResult::Skipped, -1, &["the last run of app/scanner was skipped"]),
         (4, JobResult::Exited(0), 0, &[]),
     ] {
-        let mut report = ScopeReport::default();
-        report.job = Some(JobState::Due);
-        report.job_result = Some(result);
+        let report = ScopeReport {
+            job: Some(JobState::Due),
+            job_result: Some(result),
+            ..Default::default()
+        };
         let report = WorkerReport::of_application(scanner_scope(), report);
         renew(&world, &east, (&process.0, process.1), report).await.unwrap();
         world.service.end_session(&east, process.0).await.unwrap();

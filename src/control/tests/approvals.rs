@@ -1,12 +1,11 @@
 //! Tests that invalid approvals are refused with a reason and audited.
 
-use super::scenario::{Scenario, warm};
+use super::scenario::Scenario;
 use super::world::{EAST, WEST, person};
 use crate::service::access_denials;
 use cryptorun_core::model::audit::AuditEntry;
 use cryptorun_core::model::command::Outcome;
-use cryptorun_core::model::promotion::{Kind, PromotionId};
-use cryptorun_core::model::refusal::Refusal;
+use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::wire::{Accepted, Problem};
 use cryptorun_platform::tls::{DeniedLogin, Reason};
@@ -48,17 +47,7 @@ impl Scenario {
         let kind = problem.name().to_owned();
         let entry = refusals.into_iter().last().unwrap();
         assert_eq!((&entry.actor, &entry.subject), (&person(user).actor, &id.to_string()));
-        // Some responses are reworded for users, while the audit entry keeps its original, stable text.
-        let text = match kind.as_str() {
-            "same_person" => format!("{user} stands behind {id} already; it needs another person"),
-            "predicates" => {
-                let (kind, to, predicates) = (Kind::Switchover, WEST.into(), problem.predicates);
-                Refusal::Predicates { kind, scope: warm(), to, predicates }.to_string()
-            }
-            "ended" => problem.detail.replace("has already ended", "is over"),
-            _ => problem.detail,
-        };
-        assert_eq!(entry.detail, format!("{kind}: {text}"));
+        assert_eq!(entry.detail, format!("{kind}: {}", problem.detail));
         (status, kind, entry)
     }
 
@@ -120,7 +109,7 @@ async fn approval_of_superseded_promotion_is_refused() {
     assert!(scenario.holder().is_some_and(|holder| holder != EAST));
     let (status, kind, entry) = scenario.approve_expecting_refusal("ben", id).await;
     assert_eq!((status, kind.as_str(), scenario.approvals(id)), (409, "ended", 1), "{entry:?}");
-    assert!(entry.detail.contains("is over: superseded"), "{entry:?}");
+    assert!(entry.detail.contains("has already ended: superseded"), "{entry:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -130,7 +119,7 @@ async fn blocked_approval_names_the_failing_condition() {
     scenario.lose_region(WEST, 30).await;
     let (status, kind, entry) = scenario.approve_expecting_refusal("ben", id).await;
     assert_eq!((status, kind.as_str(), scenario.approvals(id)), (409, "predicates", 1));
-    assert!(entry.detail.contains("candidate is no live worker"), "{entry:?}");
+    assert!(entry.detail.contains("must have a running worker"), "{entry:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -49,7 +49,8 @@ pub fn body(path: &str) -> Option<Value> {
         }
         "/v1/invitations/{guest}/certificate" => json!({ "certificate": pem("CERTIFICATE") }),
         "/v1/sessions" => {
-            json!({ "boot": "00000000000000ab", "addresses": { "api": "w1:7410", "data": "w1:7411" } })
+            let addresses = json!({ "api": "w1:7410", "data": "w1:7411" });
+            json!({ "cluster_version": 7, "boot": "00000000000000ab", "addresses": addresses })
         }
         "/v1/sessions/{id}/release" => {
             json!({ "scope": "warm/global", "token": "0.3", "end": end, "keep_for_ms": 60_000 })

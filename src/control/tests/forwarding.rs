@@ -116,7 +116,11 @@ async fn forwarded_command_records_the_forwarding_node() {
     assert_eq!((pause.via, pause.actor.to_string().as_str()), (Some(2), "ana"));
     // Opening a worker's session is forwarded too.
     let body = r#"{"boot":"00000000000000ab","addresses":{"api":"","data":""}}"#;
-    let opened = follower.send(&worker(WEST), "POST", "/v1/sessions", body).await;
+    let (status, refusal) =
+        follower.json::<Problem>(&worker(WEST), "POST", "/v1/sessions", body).await;
+    assert!(status == 409 && refusal.detail.contains("upgrade its host"), "{refusal:?}");
+    let body = body.replacen('{', r#"{"cluster_version":7,"#, 1);
+    let opened = follower.send(&worker(WEST), "POST", "/v1/sessions", &body).await;
     assert_eq!(opened.status(), 200);
 }
 

@@ -36,7 +36,7 @@ async fn invalid_requests_get_problem_documents() {
         ("GET", "/v1/promotions/P-9", "", 404, "no_promotion", "P-9"),
         ("GET", "/v1/status?consistency=maybe", "", 400, "bad_request", "maybe"),
         ("GET", "/v1/requests/none", "", 404, "not_found", "none"),
-        ("POST", "/v1/pauses", blank_reason, 400, "reason_missing", "a pause"),
+        ("POST", "/v1/pauses", blank_reason, 400, "reason_missing", "to pause"),
     ] {
         let response = world.send(&person("ana"), method, path, body).await;
         let media_type = &response.headers()["content-type"];

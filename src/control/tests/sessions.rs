@@ -2,8 +2,7 @@
 
 use super::world::{EAST, WEST, World, caller, worker};
 use cryptorun_core::controller::directive::Want;
-use cryptorun_core::model::config::CLUSTER_VERSION;
-use cryptorun_core::model::config::ClusterId;
+use cryptorun_core::model::config::{CLUSTER_VERSION, ClusterId};
 use cryptorun_core::model::report::WorkerReport;
 use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
 use cryptorun_core::model::users::PeopleTable;

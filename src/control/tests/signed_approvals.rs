@@ -1,6 +1,6 @@
 //! Tests of the routes for the roster, statements and invitations, and of what a roster changes on other routes.
 
-use super::forwarding::{catch_up, leader_and_follower};
+use super::forwarding::leader_and_follower;
 use super::scenario::{EU, Scenario};
 use super::world::{EAST, WEST, World, caller, person, worker};
 use crate::caller::Caller;

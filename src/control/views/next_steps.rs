@@ -3,14 +3,12 @@
 
 use cryptorun_core::controller::explain::explain;
 use cryptorun_core::controller::feed_stand_in::{HandBackBlocker, hand_back_blocker};
-use cryptorun_core::controller::incident::ActiveIncident;
-use cryptorun_core::controller::incident::{remedy, worker_advice};
+use cryptorun_core::controller::incident::{ActiveIncident, remedy, worker_advice};
 use cryptorun_core::controller::steps::suggest_move;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::diagnose::{Class, Diagnosis, region_or_holder_lost};
 use cryptorun_core::model::promotion::State;
-use cryptorun_core::model::scope::ScopeId;
-use cryptorun_core::model::scope::{Mode, Scope, Tier};
+use cryptorun_core::model::scope::{Mode, Scope, ScopeId, Tier};
 use cryptorun_core::model::severity::Severity;
 use cryptorun_core::model::users::{OperatorId, Role};
 use cryptorun_core::types::region::RegionName;

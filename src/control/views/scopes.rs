@@ -6,7 +6,6 @@ use cryptorun_core::model::application::PROGRAM_CHECK;
 use cryptorun_core::model::checks::CheckStatus;
 use cryptorun_core::model::decision::{Predicate, Verdict};
 use cryptorun_core::model::drill::Drill;
-use cryptorun_core::model::fresh_pairs::FreshPairs;
 use cryptorun_core::model::loss::Loss;
 use cryptorun_core::model::promotion::Kind;
 use cryptorun_core::model::report::ScopeReport;

@@ -44,7 +44,10 @@ mod tests {
         let response = try_command(&world.machine, &guest, request());
         assert!(matches!(response, Err(Refusal::NotAllowed { .. })));
         assert!(
-            try_command(&world.machine, &ana, over).unwrap_err().to_string().contains("is over")
+            try_command(&world.machine, &ana, over)
+                .unwrap_err()
+                .to_string()
+                .contains("not in the future")
         );
         assert!(try_command(&world.machine, &ana, later).is_ok());
         assert!(world.machine == before);

@@ -6,8 +6,7 @@
 use crate::machine::Machine;
 use crate::machine::decide::{self, MoveRequest, Requester};
 use crate::model::decision::{Choice, Decision, Predicate};
-use crate::model::promotion::Kind;
-use crate::model::promotion::Reason;
+use crate::model::promotion::{Kind, Reason};
 use crate::model::report::{RegionFault, RegionRecord};
 use crate::model::scope::{Mode, Scope, Tier};
 use crate::types::region::RegionName;
@@ -179,7 +178,7 @@ mod tests {
         let [first] = moves(&world)[..] else { panic!("{:?}", moves(&world)) };
         assert!(first.approvals.is_empty() && first.people_needed == 0);
         let reason = first.reason.as_ref().unwrap().raw();
-        assert!(reason.starts_with("stand in: us-west-2 has heard no venue for 3"), "{reason}");
+        assert!(reason.starts_with("us-west-2 has received no venue's feed for 3"), "{reason}");
 
         world.report_overrides.insert(HOME.into(), |report| set_feed(report, true));
         world.advance(Millis::secs(30));

@@ -3,8 +3,7 @@
 use crate::machine::Machine;
 use crate::machine::decide::{self, MoveRequest, Requester};
 use crate::model::decision::Choice;
-use crate::model::promotion::Kind;
-use crate::model::promotion::Reason;
+use crate::model::promotion::{Kind, Reason};
 use crate::model::scope::Scope;
 use crate::types::region::RegionName;
 

@@ -16,12 +16,10 @@ use crate::model::command::{
 };
 use crate::model::decision::{Choice, Predicate, PredicateName, Verdict};
 use crate::model::plan::Step;
-use crate::model::promotion::Measured;
-use crate::model::promotion::Missing;
-use crate::model::promotion::Reason;
-use crate::model::promotion::StepFailure;
-use crate::model::promotion::StepNote;
-use crate::model::promotion::{Kind, Promotion, PromotionId, State, StepRecord, StepState};
+use crate::model::promotion::{
+    Kind, Measured, Missing, Promotion, PromotionId, Reason, State, StepFailure, StepNote,
+    StepRecord, StepState,
+};
 use crate::model::scope::{Mode, Phase, Reservation, Scope, SinkRole};
 use crate::model::session::{Session, SessionKey};
 use crate::model::users::Actor;

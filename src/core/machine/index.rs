@@ -6,9 +6,10 @@
 //!  2. The index is not part of the state: it is never stored, hashed or compared. A node that installed a snapshot and
 //!     a node that replayed the log may scan for expiries at different times, but get the same result.
 
-use super::Machine;
-use super::{audit::AuditState, forks::ForksState, leases::LeasesState, notify::NotifyState};
-use super::{promotions::PromotionsState, roster::RosterState, rules::RulesState};
+use super::{
+    Machine, audit::AuditState, forks::ForksState, leases::LeasesState, notify::NotifyState,
+    promotions::PromotionsState, roster::RosterState, rules::RulesState,
+};
 use crate::machine::lease_expiry;
 use crate::machine::notify::due;
 use crate::model::notify::{CallKey, NOTICE_AGE_MAX};

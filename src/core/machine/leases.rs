@@ -16,15 +16,15 @@ use crate::machine::diagnose;
 use crate::model::command::{CommandResult, Grant, Handover, Outcome, Release, Reserve, Rollback};
 use crate::model::job::JobRun;
 use crate::model::plan::Step;
-use crate::model::promotion::StepFailure;
-use crate::model::promotion::StepNote;
-use crate::model::promotion::{self, Kind, Promotion, PromotionId, State, StepState};
+use crate::model::promotion::{
+    self, Kind, Promotion, PromotionId, State, StepFailure, StepNote, StepState,
+};
 use crate::model::record::RecordKey;
-use crate::model::refusal::Needs;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::{Needs, Refusal};
 use crate::model::report::ScopeReport;
-use crate::model::scope::KeptUntil;
-use crate::model::scope::{Epoch, HISTORY_MAX, Lease, Phase, Reservation, Scope, ScopeId};
+use crate::model::scope::{
+    Epoch, HISTORY_MAX, KeptUntil, Lease, Phase, Reservation, Scope, ScopeId,
+};
 use crate::model::session::{Session, SessionKey};
 use crate::model::statement::ProposalId;
 use crate::types::position::Position;

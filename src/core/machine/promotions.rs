@@ -20,14 +20,11 @@ use crate::model::command::{
 };
 use crate::model::decision::Decision;
 use crate::model::plan::Step;
-use crate::model::promotion::Reason;
-use crate::model::promotion::StepFailure;
-use crate::model::promotion::StepNote;
-use crate::model::promotion::{self, Kind, Promotion, PromotionId, State, StepRecord, StepState};
+use crate::model::promotion::{
+    self, Kind, Promotion, PromotionId, Reason, State, StepFailure, StepNote, StepRecord, StepState,
+};
 use crate::model::record::RecordKey;
-use crate::model::refusal::Needs;
-use crate::model::refusal::Operation;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::{Needs, Operation, Refusal};
 use crate::model::scope::{Mode, Phase, Scope};
 use crate::model::statement::{ProposalId, SignedStatement};
 use crate::model::users::{Actor, OperatorId, Role};

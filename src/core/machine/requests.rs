@@ -15,7 +15,7 @@ impl Machine {
     pub(super) fn stored_response(&self, entry: &Entry) -> Option<CommandResult> {
         let key = entry.request.as_ref()?;
         let earlier = self.requests.get(key)?;
-        Some(match earlier.command == entry.command.hash() {
+        Some(match [Request::ANY_COMMAND, entry.command.hash()].contains(&earlier.command) {
             true => earlier.answer.clone(),
             false => Err(Refusal::KeyReused { key: key.key.clone() }),
         })

@@ -12,9 +12,7 @@ use crate::model::command::{
 };
 use crate::model::drill::DrillPlan;
 use crate::model::record::RecordKey;
-use crate::model::refusal::Operation;
-use crate::model::refusal::Problem;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::{Operation, Problem, Refusal};
 use crate::model::restore::Progress;
 use crate::model::roster::change::RosterChange;
 use crate::model::rules::{self, RuleChange, RuleDiff, RuleId, RuleState};

@@ -3,8 +3,7 @@
 use super::{ApplyContext, Machine, REQUEST_RETENTION};
 use crate::machine::{decide, lease_expiry};
 use crate::model::decision::{Predicate, PredicateName, Verdict};
-use crate::model::promotion::TermChange;
-use crate::model::promotion::{self, Difference, Promotion, PromotionId, State};
+use crate::model::promotion::{self, Difference, Promotion, PromotionId, State, TermChange};
 use crate::model::record::RecordKey;
 use crate::model::scope::{Mode, Scope, ScopeId};
 use crate::model::session::Session;

@@ -13,15 +13,14 @@ use crate::model::command::{
     Command, CommandResult, Entry, Initialize, Outcome, ProposeRules, Renew,
 };
 use crate::model::promotion::Reason;
-use crate::model::record::{Record, RecordKey, RequestKey};
+use crate::model::record::{Record, RecordKey, Request, RequestKey};
 use crate::model::restore::{Begin, Restored};
 use crate::model::rules::RuleDiff;
 use crate::model::scope::ScopeId;
 use crate::model::session::SessionKey;
 use crate::model::statement::AUDIT_SIGNED;
 use crate::model::users::{Actor, Role};
-use crate::types::time::Stamp;
-use crate::types::time::WallTime;
+use crate::types::time::{Stamp, WallTime};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -185,6 +184,9 @@ impl Replay {
                 scope.highest.epoch += self.refused_reservations.get(&scope.id).unwrap_or(&0);
                 Some(Record::Scope(scope))
             }
+            Record::Request(request) => {
+                Some(Record::Request(Request { command: Request::ANY_COMMAND, ..request }))
+            }
             record => Some(record),
         }
     }
@@ -215,7 +217,10 @@ impl Replay {
 
 /// Returns today's command, and the cluster version that the stored one has set, if any.
 pub(super) fn read_command(stored: Value) -> Result<(Command, Option<u32>), MigrateError> {
-    let initialize = |found: &Value, key: &Value| json!({ "Initialize": { "id": found["id"], "config": found["config"], "key": key } });
+    let initialize = |found: &Value, key: &Value| {
+        let (id, config) = (&found["id"], &found["config"]);
+        json!({ "Initialize": { "id": id, "config": config, "key": key } })
+    };
     let (command, version) = match stored
         .as_object()
         .and_then(|it| it.iter().next())

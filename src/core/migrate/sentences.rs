@@ -48,21 +48,39 @@ fn refusal(it: &Refusal) -> String {
     use Refusal::*;
     match it {
         NotFounded => "the cluster has not been founded; run: cryptorun cluster init".to_owned(),
-        WrongToken { scope, shown, current } => format!("token {shown} does not count for {scope}; the current one is {current}"),
+        WrongToken { scope, shown, current } => format!(
+            "token {shown} does not count for {scope}; the current one is {current}"
+        ),
         Moving { scope, promotion } => format!("{promotion} is moving {scope}"),
-        WrongPhase { scope, phase, needs: Needs::OwnLease } => format!("{scope} is {phase}; this needs a lease of the one who releases"),
-        WrongPhase { scope, phase, .. } => format!("{scope} is {phase}; this needs a live lease of the one who hands over"),
+        WrongPhase { scope, phase, needs: Needs::OwnLease } => format!(
+            "{scope} is {phase}; this needs a lease of the one who releases"
+        ),
+        WrongPhase { scope, phase, .. } => format!(
+            "{scope} is {phase}; this needs a live lease of the one who hands over"
+        ),
         AlreadyAsked { promotion } => format!("{promotion} asks for the same already"),
         TailMissing { has, needs } => format!("the candidate stands at {has} and must have {needs} first"),
-        Predicates { kind, scope, to, predicates } => format!("{kind} of {scope} to {to} is refused: {}", clauses(predicates.iter().filter(|it| it.blocks()).take(3).map(condition))),
+        Predicates { kind, scope, to, predicates } => format!(
+            "{kind} of {scope} to {to} is refused: {}",
+            clauses(predicates.iter().filter(|it| it.blocks()).take(3).map(condition))
+        ),
         NoPromotion { promotion } => format!("no promotion {promotion}"),
-        Ended { promotion, outcome: PromotionOutcome::Superseded { by } } => format!("{promotion} is over: superseded by {by}"),
+        Ended { promotion, outcome: PromotionOutcome::Superseded { by } } => format!(
+            "{promotion} is over: superseded by {by}"
+        ),
         Ended { promotion, outcome } => format!("{promotion} is over: {}", outcome.as_str()),
         TooLate { promotion, step: None } => format!("{promotion} is past its people; it runs already"),
-        TooLate { promotion, step: Some(step) } => format!("{promotion} is past {step}; let it end, then ask for a promotion back"),
+        TooLate { promotion, step: Some(step) } => format!(
+            "{promotion} is past {step}; let it end, then ask for a promotion back"
+        ),
         Void { promotion, differences: all } => format!("{promotion} is void: {}", differences(all)),
-        PlanChanged { named, current } => format!("plan {named} is not the plan now, {}; look at it with a dry run", current.short()),
-        SamePerson { operator, request } => format!("{operator} stands behind {request} already; it needs another person"),
+        PlanChanged { named, current } => format!(
+            "plan {named} is not the plan now, {}; look at it with a dry run",
+            current.short()
+        ),
+        SamePerson { operator, request } => format!(
+            "{operator} stands behind {request} already; it needs another person"
+        ),
         NotAllowed { who, role } => format!("{who} is not {role} for this; ask an admin for the role"),
         ReasonMissing { what } => format!("{} needs a reason: --reason \"…\"", match what {
             Operation::Approve { request } => format!("approving {request}"),
@@ -72,14 +90,27 @@ fn refusal(it: &Refusal) -> String {
         }),
         RuleEnded { rule, outcome } => format!("{rule} is over: {}", rule_outcome(outcome)),
         RuleWaits { rule } => format!("{rule} asks for a change of that kind already"),
-        Restoring { rule, missing } => format!("this cluster was restored and waits for {missing} more {} before it grants anything: cryptorun replication approve {rule}", if *missing == 1 { "person" } else { "people" }),
+        Restoring { rule, missing } => format!(
+            "this cluster was restored and waits for {missing} more {} before it grants anything: cryptorun \
+             replication approve {rule}",
+            if *missing == 1 { "person" } else { "people" }
+        ),
         Quiet { until } => format!("leases of the cluster that this one was restored from may live until {until}"),
         Invalid { what: Operation::UseRegion { region }, .. } => format!("region {region}: is not configured"),
-        Invalid { what: Operation::ReviewGlass { promotion }, why: Problem::NoBreakGlass | Problem::Reviewed { .. } | Problem::NoReviewDue } => format!("reviewing {promotion}: nobody moved it alone, or it was reviewed"),
+        Invalid { what: Operation::ReviewGlass { promotion }, why }
+            if matches!(**why, Problem::NoBreakGlass | Problem::Reviewed { .. } | Problem::NoReviewDue) => format!(
+                "reviewing {promotion}: nobody moved it alone, or it was reviewed"
+            ),
         Invalid { what, why } => format!("{}: {}", operation(what), problem(why)),
-        SignatureRequired { request } => format!("{request} needs a signature by a key in the roster; a certificate alone cannot approve"),
-        BadSignature { request, why: SignatureFault::OtherText } => format!("the signature for {request} is refused: the signature is not for this statement"),
-        BadSignature { request, why: SignatureFault::UnknownKey { fingerprint } } => format!("the signature for {request} is refused: the key {fingerprint} is not in the roster"),
+        SignatureRequired { request } => format!(
+            "{request} needs a signature by a key in the roster; a certificate alone cannot approve"
+        ),
+        BadSignature { request, why: SignatureFault::OtherText } => format!(
+            "the signature for {request} is refused: the signature is not for this statement"
+        ),
+        BadSignature { request, why: SignatureFault::UnknownKey { fingerprint } } => format!(
+            "the signature for {request} is refused: the key {fingerprint} is not in the roster"
+        ),
         ApprovalRequired { change } => format!("one user cannot {change}; it needs an approved rule change"),
         other => other.to_string(),
     }
@@ -104,8 +135,15 @@ fn operation(it: &Operation) -> String {
         Review { review } => format!("review {review}"),
         UseNode { node } => format!("node {node}"),
         other => match other {
-            Emergency => "an emergency", Pause { .. } => "the pause's length", Configure => "configuration", Invitation => "invitation",
-            ChangeMembers => "members", PreferLeader => "regions", Permit => "the permit", Restore => "backup", Adopt => "adoption",
+            Emergency => "an emergency",
+            Pause { .. } => "the pause's length",
+            Configure => "configuration",
+            Invitation => "invitation",
+            ChangeMembers => "members",
+            PreferLeader => "regions",
+            Permit => "the permit",
+            Restore => "backup",
+            Adopt => "adoption",
             _ => "roster",
         }.to_owned(),
     }
@@ -114,14 +152,24 @@ fn operation(it: &Operation) -> String {
 #[rustfmt::skip]
 fn problem(it: &Problem) -> String {
     use Problem::*;
-    const SAFE_ORDER: &str = "first add the successor to the configuration and apply it, then run `cryptorun user invite` for them, and then repeat this change";
+    const SAFE_ORDER: &str = "first add the successor to the configuration and apply it, \
+        then run `cryptorun user invite` for them, and then repeat this change";
     match it {
-        Duration { span, max } => format!("{} is not between 1 ms and {}", format_duration(*span), format_duration(*max)),
+        Duration { span, max } => format!(
+            "{} is not between 1 ms and {}",
+            format_duration(*span), format_duration(*max)
+        ),
         Refused { refusal: it } => refusal(it),
         ApproverLeft { user } => format!("people.{user} may not any more"),
-        UnreviewedGlass { promotion, by, at } => format!("nobody has looked at {promotion} yet, which {by} moved alone at {at}: cryptorun replication review {promotion}"),
+        UnreviewedGlass { promotion, by, at } => format!(
+            "nobody has looked at {promotion} yet, which {by} moved alone at {at}: cryptorun replication review \
+             {promotion}"
+        ),
         Drained { until, rule } => format!("it is drained until {until} ({rule})"),
-        OtherDrained { other, until, rule } => format!("{other} is, until {until} ({rule}), and two at once would leave no quorum: cryptorun region restore {other}"),
+        OtherDrained { other, until, rule } => format!(
+            "{other} is, until {until} ({rule}), and two at once would leave no quorum: cryptorun region restore \
+             {other}"
+        ),
         OtherLost { other } => format!("{other} is lost, and two would leave no quorum"),
         NoTarget { scope, why } => format!("{scope} has nowhere to go: {}", problem(why)),
         TargetRefused { to, why } => format!("{to}: {}", problem(why)),
@@ -130,25 +178,55 @@ fn problem(it: &Problem) -> String {
         InThePast { now } => format!("that is over: it is {now}"),
         TooFarAhead { max } => format!("that is more than {} ahead", format_duration(*max)),
         Scheduled { to, at, rule } => format!("it goes to {to} at {at}: cryptorun replication cancel {rule}"),
-        ForksChanged { inspected, now } => format!("the forks are {} now, and {} was looked at: look again", now.short(), inspected.short()),
+        ForksChanged { inspected, now } => format!(
+            "the forks are {} now, and {} was looked at: look again",
+            now.short(), inspected.short()
+        ),
         Merging { by, at } => format!("{by} asked for it at {at}: its holder is at it"),
         Claimed { by, since } => format!("{by} is at it since {since}"),
         Edit { error: EditError::Outdated(path) } => format!("{path} is not what it was"),
-        Edit { error: EditError::LeavesResidency(scope, home) } => format!("scopes.{scope}.members: its data may not leave {home}"),
-        Edit { error: EditError::ScopeExists(scope) } => format!("scopes.{scope} is there, and a scope is not taken away"),
-        Edit { error: EditError::UnknownMember(scope, region) } => format!("scopes.{scope}.members names {region}, which is no region"),
-        Edit { error: EditError::HomeNotMember(scope, region) } => format!("scopes.{scope} is at home in {region}, which is not among its members"),
-        Unmovable { scope, approvers, needs } => format!("{approvers} may approve for {scope}, which needs {needs} people: it could never be moved"),
-        TooFewApprovers { approvers, needs } => format!("{approvers} would be approvers everywhere, and changing this again takes {needs}"),
-        RemovesHolder { scope, region } => format!("{scope} is assigned to {region}; first run: cryptorun region failover {region}, or region drain"),
+        Edit { error: EditError::LeavesResidency(scope, home) } => format!(
+            "scopes.{scope}.members: its data may not leave {home}"
+        ),
+        Edit { error: EditError::ScopeExists(scope) } => format!(
+            "scopes.{scope} is there, and a scope is not taken away"
+        ),
+        Edit { error: EditError::UnknownMember(scope, region) } => format!(
+            "scopes.{scope}.members names {region}, which is no region"
+        ),
+        Edit { error: EditError::HomeNotMember(scope, region) } => format!(
+            "scopes.{scope} is at home in {region}, which is not among its members"
+        ),
+        Unmovable { scope, approvers, needs } => format!(
+            "{approvers} may approve for {scope}, which needs {needs} people: it could never be moved"
+        ),
+        TooFewApprovers { approvers, needs } => format!(
+            "{approvers} would be approvers everywhere, and changing this again takes {needs}"
+        ),
+        RemovesHolder { scope, region } => format!(
+            "{scope} is assigned to {region}; first run: cryptorun region failover {region}, or region drain"
+        ),
         NodeTaken { region } => format!("is {region}'s"),
-        UnsignedInEffect { rules } => format!("the drain or scheduled switchover {} has no signatures; end it first", comma_list(rules)),
-        TooFewKeys { has, needs } => format!("it needs the keys of {needs} approvers, an admin among them, and has {has}; each runs: cryptorun user add-key"),
-        ApproversLockedOut { has, needs } => format!("{has} of the {needs} approvers that a request needs would have a key; {SAFE_ORDER}"),
+        UnsignedInEffect { rules } => format!(
+            "the drain or scheduled switchover {} has no signatures; end it first",
+            comma_list(rules)
+        ),
+        TooFewKeys { has, needs } => format!(
+            "it needs the keys of {needs} approvers, an admin among them, and has {has}; each runs: cryptorun user \
+             add-key"
+        ),
+        ApproversLockedOut { has, needs } => format!(
+            "{has} of the {needs} approvers that a request needs would have a key; {SAFE_ORDER}"
+        ),
         AdminsLockedOut => format!("no admin would have a key; {SAFE_ORDER}"),
-        KeylessWorkers { workers } => format!("these workers have offered no key, so upgrade them first: {}", comma_list(workers)),
+        KeylessWorkers { workers } => format!(
+            "these workers have offered no key, so upgrade them first: {}",
+            comma_list(workers)
+        ),
         InvitationUnused { user } => format!("{user} has not used it yet"),
-        InvitationNames { max_bytes } => format!("names have at most {max_bytes} bytes, and a guest's begins with {GUEST_PREFIX}"),
+        InvitationNames { max_bytes } => format!(
+            "names have at most {max_bytes} bytes, and a guest's begins with {GUEST_PREFIX}"
+        ),
         InvitedService { user } => format!("{user} is a service"),
         TooManyInvitations => format!("{INVITATIONS_MAX} are already open"),
         other => match other {
@@ -215,7 +293,9 @@ fn observed(it: &Observed) -> String {
         Observed::Expired => "over".to_owned(),
         Observed::RestoreApproved => "agreed to".to_owned(),
         Observed::RestoreWaits { refusal: it } => refusal(it),
-        Observed::Moves { in_last_day, cooldown_left } => format!("{in_last_day} acts in 24 h, {cooldown_left} of rest left"),
+        Observed::Moves { in_last_day, cooldown_left } => format!(
+            "{in_last_day} acts in 24 h, {cooldown_left} of rest left"
+        ),
         other => other.raw(),
     }
 }

@@ -6,11 +6,9 @@
 //!
 //! Invariant: an application's session has no effect on any other scope, or on the diagnosis of its region's workers.
 
-use crate::model::checks::bounded;
-use crate::model::checks::{Check, CheckResult};
+use crate::model::checks::{Check, CheckResult, bounded};
 use crate::model::report::{ScopeReport, WorkerReport};
-use crate::model::scope::KeptUntil;
-use crate::model::scope::{Phase, Scope, ScopeId, Tier};
+use crate::model::scope::{KeptUntil, Phase, Scope, ScopeId, Tier};
 use crate::model::session::SessionKey;
 use crate::types::name::Name;
 use serde::{Deserialize, Serialize};

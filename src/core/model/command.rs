@@ -12,10 +12,7 @@ use crate::model::enrollment::{Invite, Join};
 use crate::model::incident::{CloseIncident, OpenIncident};
 use crate::model::notify::{CallKey, Receipt};
 use crate::model::plan::Step;
-use crate::model::promotion::Reason;
-use crate::model::promotion::StepFailure;
-use crate::model::promotion::StepNote;
-use crate::model::promotion::{Kind, PromotionId};
+use crate::model::promotion::{Kind, PromotionId, Reason, StepFailure, StepNote};
 use crate::model::record::RequestKey;
 use crate::model::refusal::Refusal;
 use crate::model::report::{RegionReport, WorkerReport};
@@ -52,6 +49,7 @@ pub struct Entry {
 
 /// An operation on the state machine. `apply` validates each command, and refuses it unless the state allows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "entries are shared, and seldom moved")]
 pub enum Command {
     /// Initializes the cluster, as its first command.
     Initialize(Initialize),

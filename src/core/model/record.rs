@@ -12,8 +12,7 @@ use crate::model::job::JobRun;
 use crate::model::notify::{CallKey, Receipt};
 use crate::model::promotion::{Promotion, PromotionId};
 use crate::model::reconcile::Reconciliation;
-use crate::model::report::Fork;
-use crate::model::report::RegionRecord;
+use crate::model::report::{Fork, RegionRecord};
 use crate::model::restore::Restored;
 use crate::model::revocation::RevokedCertificate;
 use crate::model::roster::chain::RosterRecord;
@@ -246,6 +245,11 @@ pub struct Request {
     /// The stored response.
     #[cfg_attr(feature = "openapi", schema(value_type = Object))]
     pub answer: crate::model::command::CommandResult,
+}
+
+impl Request {
+    /// Stands for the hash of a command from before an upgrade, which cannot be computed again.
+    pub const ANY_COMMAND: crate::types::position::Hash = crate::types::position::Hash::ZERO;
 }
 
 facts! {

@@ -5,11 +5,9 @@ mod invalid;
 use crate::model::plan::Step;
 use crate::model::promotion::PromotionOutcome;
 use crate::model::rules::RuleOutcome;
-use crate::model::scope::Epoch;
-use crate::model::scope::Phase;
+use crate::model::scope::{Epoch, Phase};
 use crate::model::session::SessionKey;
-use crate::types::fact::clauses;
-use crate::types::fact::optional;
+use crate::types::fact::{clauses, optional};
 use crate::types::text::comma_list;
 pub(crate) use invalid::unknown_region;
 pub use invalid::{Needs, Operation, Problem, SignatureFault};
@@ -189,7 +187,7 @@ pub enum Refusal {
     },
     /// The request is not valid in the current state.
     #[error("cannot {what}: {why}")]
-    Invalid { what: Operation, why: Problem },
+    Invalid { what: Operation, why: Box<Problem> },
     /// Another process with this worker's certificate has a session, and may have stopped.
     #[error("worker {worker} at {address} still has a session; waiting for it to expire")]
     SessionOpen {

@@ -4,9 +4,7 @@
 
 use crate::model::application::JobState;
 use crate::model::backup_state::BackupState;
-use crate::model::checks::Check;
-use crate::model::checks::CheckResult;
-use crate::model::checks::ValidationProgress;
+use crate::model::checks::{Check, CheckResult, ValidationProgress};
 use crate::model::fresh_pairs::FreshPairs;
 use crate::model::job::JobResult;
 use crate::model::newer_history::NewerHistory;

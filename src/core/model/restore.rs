@@ -10,8 +10,7 @@
 //!  1. No lease is granted until the restore is approved and the old cluster's leases have expired.
 //!  2. Every token of the restored cluster is above every token of the old cluster that could be observed.
 
-use crate::model::audit::AuditEntry;
-use crate::model::audit::{AuditHead, Mark};
+use crate::model::audit::{AuditEntry, AuditHead, Mark};
 use crate::model::config::{Cluster, ClusterId};
 use crate::model::record::{Clock, Record};
 use crate::model::rules::RuleId;

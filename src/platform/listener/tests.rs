@@ -46,7 +46,7 @@ fn unchecked_client(pki: &TestPki, leaf: Option<&Leaf>) -> TlsConnector {
             config.with_client_auth_cert(vec![cert], key).unwrap()
         }
     };
-    config.alpn_protocols = vec![b"cryptorun-framed/1".to_vec()];
+    config.alpn_protocols = vec![crate::tls::FRAMED_PROTOCOL.into()];
     TlsConnector::from(Arc::new(config))
 }
 

@@ -5,7 +5,6 @@ use super::imports::{checked_id, ensure_residency};
 use super::{ApiCall, ApiResult, ErrorResponse, Params, WorkerApi, problem};
 use crate::ingest::model::{Source, Symbol, VenueId};
 use crate::tiers::cold::fetch::{FetchScope, lookback_record, note_of, stopped_state};
-use crate::tiers::cold::import::BatchImportError;
 use axum::Json;
 use bytes::Bytes;
 use cryptorun_archive::delta::version::ImportNote;

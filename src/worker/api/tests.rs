@@ -8,13 +8,12 @@ use crate::replication::access::enforce_revocations;
 use crate::scope::roster::tests::chain;
 use crate::testkit::EAST;
 use crate::testkit::api::{get_text, make_resident, send, user, worker};
-use crate::testkit::fixtures::{directive, id, user_table};
+use crate::testkit::fixtures::{id, user_table};
 use crate::tiers::warm::batch::tests::row;
 use axum::body::Body;
 use axum::http::{Method, StatusCode};
 use axum::response::IntoResponse;
 use cryptorun_archive::import::batch::Group;
-use cryptorun_core::controller::directive::Directive;
 use cryptorun_core::model::revocation::RevokedCertificate;
 use cryptorun_core::wire::{HotStream, IdSpan};
 use cryptorun_platform::identity::{IdentityClass, SpiffeId};
@@ -143,7 +142,7 @@ async fn trades_response_includes_origin_and_missing_ids() {
 async fn readiness_reports_why_there_is_no_session() {
     let (api, _folder) = worker().await;
     api.session.in_trouble("127.0.0.1:7400 was not asked: connection refused".to_owned());
-    let (status, text) = get_text(&api, user("eve"), "/ready").await;
+    let (status, text) = get_text(&api, user("ana"), "/ready").await;
     assert_eq!(status, 503);
     assert_eq!(
         text,

@@ -30,8 +30,7 @@ mod tail;
 mod tests;
 mod unconfirmed;
 
-use cryptorun_platform::boxed;
-use cryptorun_platform::lock;
+use cryptorun_platform::{boxed, lock};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;

@@ -20,7 +20,6 @@ use crate::storage::event_log::EventLogError;
 use crate::tiers::context::{AssembledScope, TierContext};
 use crate::tiers::coverage::REFILLS_MAX;
 use candles::CandleStoreHandle;
-use cryptorun_client::session::state::ClockState;
 use cryptorun_core::model::slo::Objective;
 use feeder::Feeder;
 use followed_symbols::FollowedSymbols;

@@ -7,7 +7,6 @@ use cryptorun_core::model::roster::chain::{ChainError, EntryBasis, RosterChain};
 use cryptorun_core::model::statement::SignedStatement;
 use cryptorun_core::model::users::OperatorId;
 use cryptorun_core::types::position::Hash;
-use cryptorun_core::wire::RosterStatus;
 use cryptorun_view::audit::find;
 use cryptorun_view::render::text::list;
 use serde::{Deserialize, Serialize};

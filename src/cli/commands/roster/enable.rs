@@ -2,13 +2,13 @@
 
 use super::{offer_key, request_change};
 use crate::commands::signing::caller;
-use crate::{CommandResult, Context, Exit, Failure};
+use crate::{CommandResult, Context, Exit};
 use clap::Args;
 use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::roster::change::RosterChange;
 use cryptorun_core::model::users::Role;
-use cryptorun_core::wire::{Accepted, ClusterStatus};
+use cryptorun_core::wire::Accepted;
 use cryptorun_view::render::text::list;
 use cryptorun_view::signing::fetch_roster;
 

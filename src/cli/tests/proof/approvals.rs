@@ -8,7 +8,7 @@ use cryptorun_core::model::audit::{AuditEntry, AuditHead};
 use cryptorun_core::model::command::signing::Sign;
 use cryptorun_core::model::command::{Command, Entry, Initialize, Outcome, ProposeRules};
 use cryptorun_core::model::config::edit::Edit;
-use cryptorun_core::model::config::{CLUSTER_VERSION, ClusterConfig, ClusterId, RegionConfig};
+use cryptorun_core::model::config::{ClusterConfig, ClusterId, RegionConfig};
 use cryptorun_core::model::roster::change::RosterChange;
 use cryptorun_core::model::roster::moves::MoveProof;
 use cryptorun_core::model::rules::{RuleDiff, RuleId};

@@ -9,7 +9,7 @@ use axum::{Json, Router};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::signing::{OfferKey, Sign};
 use cryptorun_core::model::command::{Command, Entry, Initialize, ProposeRules};
-use cryptorun_core::model::config::{CLUSTER_VERSION, ClusterConfig, ClusterId, RegionConfig};
+use cryptorun_core::model::config::{ClusterConfig, ClusterId, RegionConfig};
 use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::restore::NodeAddress;
 use cryptorun_core::model::rules::{RuleChange, RuleDiff};

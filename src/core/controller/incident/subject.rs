@@ -82,8 +82,7 @@ impl Evidence<'_> {
                 _ => None,
             });
             let followed = || {
-                reported_copies(self.machine, scope)
-                    .find_map(|it| it.fresh_pairs.iter().cloned().next())
+                reported_copies(self.machine, scope).find_map(|it| it.fresh_pairs.first().cloned())
             };
             let venue = failed.or_else(|| Some(followed()?.venue));
             return venue.map_or_else(|| self.writer(scope), |venue| self.venue(&venue));

@@ -3,10 +3,7 @@
 use super::StepRun;
 use crate::model::checks;
 use crate::model::command::Command;
-use crate::model::promotion::CopyState;
-use crate::model::promotion::Kind;
-use crate::model::promotion::StepFailure;
-use crate::model::promotion::StepNote;
+use crate::model::promotion::{CopyState, Kind, StepFailure, StepNote};
 use crate::model::report::ScopeReport;
 use crate::model::scope::{SinkRole, Tier};
 use crate::types::region::RegionName;

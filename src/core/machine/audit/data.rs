@@ -7,9 +7,7 @@ use crate::model::data_act::{
     DECIDE_BREAK, DESTRUCTIVE_ACTIONS, DataAct, DataPermit, IMPORT, MARK_LOST, REVERT_IMPORT,
     REVERT_OWN_IMPORT, ROLL_BACK,
 };
-use crate::model::refusal::Operation;
-use crate::model::refusal::Problem;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::{Operation, Problem, Refusal};
 use crate::model::report::ScopeReport;
 use crate::model::roster::Roster;
 use crate::model::rules::{RuleDiff, RuleId};

@@ -5,20 +5,15 @@ use super::{MoveRequest, Requester, is_grant_in_assigned_region, is_holder_respo
 use crate::machine::Machine;
 use crate::machine::diagnose::{self, CLOCK_CRITICAL_MS, CLOCK_TARGET_MS, Class, Diagnosis};
 use crate::model::change::{Change, ChangeAlternatives};
-use crate::model::checks::Check;
-use crate::model::checks::CheckResult;
+use crate::model::checks::{Check, CheckResult};
 use crate::model::config::Limits;
-use crate::model::decision::Observed;
-use crate::model::decision::Required;
-use crate::model::decision::Source;
-use crate::model::decision::{Predicate, PredicateName, Verdict};
+use crate::model::decision::{Observed, Predicate, PredicateName, Required, Source, Verdict};
 use crate::model::loss::Loss;
 use crate::model::promotion::{Kind, Promotion};
 use crate::model::refusal::Refusal;
 use crate::model::report::ScopeReport;
 use crate::model::scope::{Mode, Scope, Tier};
-use crate::model::users::Actor;
-use crate::model::users::OperatorId;
+use crate::model::users::{Actor, OperatorId};
 use crate::types::region::{Link, RegionName};
 use crate::types::time::Millis;
 

@@ -5,10 +5,8 @@ use crate::model::command::{CommandResult, Outcome, Reconcile};
 use crate::model::reconcile::{
     End, Fates, ForksByRegion, Order, ReconcileResult, Reconciliation, digest,
 };
-use crate::model::record::Conflict;
-use crate::model::record::{RecordKey, Review};
-use crate::model::refusal::Operation;
-use crate::model::refusal::Problem;
+use crate::model::record::{Conflict, RecordKey, Review};
+use crate::model::refusal::{Operation, Problem};
 use crate::model::scope::{Scope, ScopeId};
 use crate::model::users::{Actor, Role};
 use crate::types::time::Millis;
@@ -63,9 +61,12 @@ impl Machine {
         }
         let detail = format!("forks {}: {}", kept.short(), request.reason);
         self.append_audit(context, "reconcile", &request.scope.to_string(), &detail);
+        // The log's indexes begin anew after an upgrade.
+        let earliest_id =
+            self.forks.reconciliations.get(&request.scope).map_or(0, |it| it.order.id + 1);
         let known = Reconciliation {
             scope: request.scope.clone(),
-            order: Order { id: context.index, forks: kept },
+            order: Order { id: context.index.max(earliest_id), forks: kept },
             by,
             reason: request.reason.as_str().into(),
             at: context.at,
@@ -241,7 +242,7 @@ mod tests {
         assert!(world.run_as_user("guest", claim()).is_err());
         world.run_as_user("ana", claim()).unwrap();
         world.run_as_user("ana", claim()).unwrap();
-        assert_refused(world.run_as_user("ben", claim()), "ana is at it");
+        assert_refused(world.run_as_user("ben", claim()), "ana has been working on it");
         let decision = "looked at".to_owned();
         let decide = Command::DecideReview(DecideReview { review: 1, decision });
         world.run_as_user("ben", decide).unwrap();

@@ -2,11 +2,8 @@
 
 use crate::machine::{ApplyContext, Machine};
 use crate::model::command::{ClaimReview, CommandResult, DecideReview, OpenReview, Outcome};
-use crate::model::record::Conflict;
-use crate::model::record::{RecordKey, Review};
-use crate::model::refusal::Operation;
-use crate::model::refusal::Problem;
-use crate::model::refusal::Refusal;
+use crate::model::record::{Conflict, RecordKey, Review};
+use crate::model::refusal::{Operation, Problem, Refusal};
 use crate::model::scope::ScopeId;
 use crate::model::users::{Actor, OperatorId, Role};
 

@@ -3,9 +3,7 @@
 use crate::machine::{ApplyContext, Machine};
 use crate::model::command::{CommandResult, CompareTrades, Outcome};
 use crate::model::record::Conflict;
-use crate::model::refusal::Operation;
-use crate::model::refusal::Problem;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::{Operation, Problem, Refusal};
 use crate::model::scope::{ScopeId, Tier};
 use crate::model::trade_comparison::ComparedTrades;
 

@@ -3,8 +3,7 @@
 use crate::machine::Machine;
 use crate::machine::decide::newest_data_age;
 use crate::model::report::ScopeReport;
-use crate::model::scope::KeptUntil;
-use crate::model::scope::{Phase, Scope, Tier};
+use crate::model::scope::{KeptUntil, Phase, Scope, Tier};
 use crate::types::time::{Millis, WallTime};
 
 /// The longest time that a due job waits for its own region to start it. The limit is short because the job's processes

@@ -1,7 +1,6 @@
 //! Records the regions' reports and links.
 
-use crate::machine::diagnose;
-use crate::machine::{ApplyContext, Machine};
+use crate::machine::{ApplyContext, Machine, diagnose};
 use crate::model::command::{CommandResult, Outcome, Report, SetLink};
 use crate::model::record::RecordKey;
 use crate::model::refusal::unknown_region;

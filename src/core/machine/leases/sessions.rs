@@ -1,20 +1,16 @@
 //! Session commands (open, renew and end), and the expiry of sessions and leases.
 
-use crate::machine::lease_expiry;
 use crate::machine::promotions::actual_loss::may_reveal_loss;
-use crate::machine::{ApplyContext, Machine};
+use crate::machine::{ApplyContext, Machine, lease_expiry};
 use crate::model::command::renewal::RenewChanges;
 use crate::model::command::{
     Command, CommandResult, EndSession, Extended, OpenSession, Outcome, Renew, Renewed,
 };
 use crate::model::reconcile::ReconcileResult;
 use crate::model::record::RecordKey;
-use crate::model::refusal::Operation;
-use crate::model::refusal::Problem;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::{Operation, Problem, Refusal};
 use crate::model::report::{ScopeReport, WorkerReport};
-use crate::model::scope::KeptUntil;
-use crate::model::scope::{KnownEnd, Mode, Phase, Scope, ScopeId, Withheld};
+use crate::model::scope::{KeptUntil, KnownEnd, Mode, Phase, Scope, ScopeId, Withheld};
 use crate::model::session::{Session, SessionKey, Stall, split_worker_name, worker_name};
 use crate::model::users::{Actor, Role};
 use crate::types::region::RegionName;

@@ -10,10 +10,7 @@ use crate::machine::{ApplyContext, Machine};
 use crate::model::command::{CommandResult, Outcome, RecordUniverse};
 use crate::model::config::ClusterConfig;
 use crate::model::record::RecordKey;
-use crate::model::refusal::Needs;
-use crate::model::refusal::Operation;
-use crate::model::refusal::Problem;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::{Needs, Operation, Problem, Refusal};
 use crate::model::scope::{ScopeId, Tier};
 use crate::model::universe::{
     PROBLEM_BYTES_MAX, Universe, UniverseChange, UniverseExit, UniverseFilter,

@@ -13,8 +13,7 @@ use crate::model::notify::{
     Audience, CallKey, NOTICE_AGE_MAX, Notice, NoticeEvent, NoticeKey, Notify, PendingDelivery,
     Receipt,
 };
-use crate::model::promotion::Reason;
-use crate::model::promotion::{Promotion, PromotionOutcome, State};
+use crate::model::promotion::{Promotion, PromotionOutcome, Reason, State};
 use crate::model::schedule::Scheduled;
 use crate::model::scope::Tier;
 use crate::model::statement::ProposalId;

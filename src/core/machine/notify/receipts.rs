@@ -1,15 +1,13 @@
 //! Records notification receipts, and applies the `on_silence` policy when approvers do not respond.
 
-use crate::machine::ApplyContext;
 use crate::machine::diagnose::region_lost;
 use crate::machine::silence::Silence;
-use crate::machine::{Machine, traffic};
+use crate::machine::{ApplyContext, Machine, traffic};
 use crate::model::command::{CommandResult, NotificationResult, Outcome};
 use crate::model::notify::{CallKey, NoticeEvent, RECEIPT_RETENTION, Receipt};
 use crate::model::promotion::{Promotion, PromotionId, State};
 use crate::model::record::RecordKey;
-use crate::model::refusal::Operation;
-use crate::model::refusal::Problem;
+use crate::model::refusal::{Operation, Problem};
 use crate::model::scope::{Mode, Scope};
 use crate::model::users::{Actor, OperatorId, Role};
 use crate::types::region::Link;

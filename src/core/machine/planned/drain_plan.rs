@@ -3,8 +3,7 @@
 use crate::machine::Machine;
 use crate::machine::decide::{self, MoveRequest, Requester};
 use crate::model::drain::{Move, Stage};
-use crate::model::promotion::Reason;
-use crate::model::promotion::{Kind, Promotion, PromotionOutcome, State};
+use crate::model::promotion::{Kind, Promotion, PromotionOutcome, Reason, State};
 use crate::model::refusal::Problem;
 use crate::model::scope::Scope;
 use crate::model::users::OperatorId;

@@ -1,21 +1,17 @@
 //! Region drains. A drain begins when it is approved, and ends when the last scope has returned.
 
-use crate::machine::{ApplyContext, Machine};
-use crate::machine::{diagnose, drain_plan};
+use crate::machine::{ApplyContext, Machine, diagnose, drain_plan};
 use crate::model::command::{CommandResult, Outcome, RestoreRegion};
 use crate::model::drain::{Drain, Stage};
 use crate::model::promotion::PromotionId;
 use crate::model::record::RecordKey;
-use crate::model::refusal::Operation;
-use crate::model::refusal::Problem;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::{Operation, Problem, Refusal};
 use crate::model::report::RegionRecord;
 use crate::model::rules::RuleChange;
 use crate::model::scope::{PAUSE_MAX, Scope, ScopeId};
 use crate::model::users::{Actor, OperatorId, Role};
 use crate::types::region::{Link, RegionName};
-use crate::types::text::comma_list;
-use crate::types::text::raw_reason;
+use crate::types::text::{comma_list, raw_reason};
 use crate::types::time::{Millis, WallTime};
 use std::collections::BTreeMap;
 

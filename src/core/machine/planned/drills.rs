@@ -3,16 +3,13 @@
 
 use crate::machine::{ApplyContext, Machine};
 use crate::model::command::{CommandResult, Outcome, RequestPromotion};
-use crate::model::drill::DrillFault;
 use crate::model::drill::{
-    Drill, DrillEvent, DrillMove, DrillPlan, DrillReport, DrillResult, INTERVAL_MAX, RecordDrill,
-    WINDOW_MIN,
+    Drill, DrillEvent, DrillFault, DrillMove, DrillPlan, DrillReport, DrillResult, INTERVAL_MAX,
+    RecordDrill, WINDOW_MIN,
 };
 use crate::model::promotion::{Kind, PromotionId, PromotionOutcome, State, StepState};
 use crate::model::record::RecordKey;
-use crate::model::refusal::Operation;
-use crate::model::refusal::Problem;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::{Operation, Problem, Refusal};
 use crate::model::rules::{RuleChange, RuleId, RuleOutcome};
 use crate::model::scope::{ScopeId, Tier};
 use crate::model::users::{Actor, OperatorId, Role};

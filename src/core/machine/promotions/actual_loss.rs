@@ -7,8 +7,7 @@
 use crate::machine::{ApplyContext, Machine};
 use crate::model::loss::format_row_count;
 use crate::model::promotion::{Promotion, PromotionId};
-use crate::model::record::Conflict;
-use crate::model::record::Review;
+use crate::model::record::{Conflict, Review};
 use crate::model::report::{Fork, ScopeReport};
 use crate::model::scope::{ScopeId, Tier};
 use crate::model::session::SessionKey;

@@ -2,8 +2,7 @@
 
 use crate::machine::{ApplyContext, Machine};
 use crate::model::command::{CommandResult, Outcome, PauseScope, Unpause};
-use crate::model::refusal::Operation;
-use crate::model::refusal::Problem;
+use crate::model::refusal::{Operation, Problem};
 use crate::model::scope::{PAUSE_MAX, Pause};
 use crate::model::users::Role;
 use crate::types::time::Millis;

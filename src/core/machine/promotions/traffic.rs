@@ -21,8 +21,7 @@ use crate::model::notify::{
     CallKey, Lead, Notice, NoticeEvent, NoticeKey, PendingDelivery, Receipt,
 };
 use crate::model::plan::Step;
-use crate::model::promotion::StepFailure;
-use crate::model::promotion::{Promotion, StepState};
+use crate::model::promotion::{Promotion, StepFailure, StepState};
 use crate::model::scope::{Epoch, Scope, ScopeId};
 use crate::types::name::Name;
 use crate::types::region::RegionName;

@@ -6,9 +6,7 @@
 use crate::machine::{ApplyContext, Machine};
 use crate::model::config::ClusterId;
 use crate::model::record::RecordKey;
-use crate::model::refusal::Operation;
-use crate::model::refusal::Problem;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::{Operation, Problem, Refusal};
 use crate::model::report::ScopeReport;
 use crate::model::restore::{Progress, Restored};
 use crate::model::rules::RuleChange;

@@ -1,30 +1,18 @@
 //! Restores a cluster from a backup, part by part, and blocks grants until the restore is safe.
 
-use crate::machine::ApplyContext;
-use crate::machine::Machine;
+use crate::machine::{ApplyContext, Machine};
 use crate::model::audit;
 use crate::model::audit::AuditEntry;
 use crate::model::command::{CommandResult, Outcome};
-use crate::model::config::CLUSTER_VERSION;
-use crate::model::config::Cluster;
-use crate::model::config::ClusterId;
-use crate::model::promotion::StepFailure;
-use crate::model::promotion::TermChange;
-use crate::model::promotion::{self, Promotion, State};
-use crate::model::record::Clock;
-use crate::model::record::{Record, RecordKey, RecordRef};
-use crate::model::refusal::Operation;
-use crate::model::refusal::Problem;
-use crate::model::refusal::Refusal;
-use crate::model::refusal::unknown_region;
+use crate::model::config::{CLUSTER_VERSION, Cluster, ClusterId};
+use crate::model::promotion::{self, Promotion, State, StepFailure, TermChange};
+use crate::model::record::{Clock, Record, RecordKey, RecordRef};
+use crate::model::refusal::{Operation, Problem, Refusal, unknown_region};
 use crate::model::restore::{Act, Begin, Finish, Progress, Restore, Restored};
-use crate::model::rules::VoidCause;
-use crate::model::rules::{self, RuleDiff};
+use crate::model::rules::{self, RuleDiff, VoidCause};
 use crate::model::scope::{Phase, Scope, ScopeId};
 use crate::model::session::Session;
-use crate::model::users::Actor;
-use crate::model::users::OperatorId;
-use crate::model::users::Role;
+use crate::model::users::{Actor, OperatorId, Role};
 use crate::types::position::{Hash, Position};
 use crate::types::region::RegionName;
 use std::collections::BTreeSet;

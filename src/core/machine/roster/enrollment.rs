@@ -8,9 +8,7 @@ use crate::model::enrollment::{
     PEM_BYTES_MAX,
 };
 use crate::model::record::RecordKey;
-use crate::model::refusal::Operation;
-use crate::model::refusal::Problem;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::{Operation, Problem, Refusal};
 use crate::model::roster::change::{self, RosterChange};
 use crate::model::rules::RuleDiff;
 use crate::model::users::{Actor, OperatorId, Role};

@@ -8,13 +8,9 @@ use crate::machine::{ApplyContext, Machine};
 use crate::model::command::signing::Sign;
 use crate::model::command::{Approve, ApproveRules, BreakGlass, CommandResult, ReviewGlass};
 use crate::model::enrollment::Enrollment;
-use crate::model::promotion::TermChange;
-use crate::model::promotion::{Difference, Promotion, State};
+use crate::model::promotion::{Difference, Promotion, State, TermChange};
 use crate::model::record::RecordKey;
-use crate::model::refusal::Operation;
-use crate::model::refusal::Problem;
-use crate::model::refusal::Refusal;
-use crate::model::refusal::SignatureFault;
+use crate::model::refusal::{Operation, Problem, Refusal, SignatureFault};
 use crate::model::revocation::RevokedCertificate;
 use crate::model::roster::chain::RosterChain;
 use crate::model::roster::moves::{AUDIT_AUTHORIZED, MoveError, MoveProof};
@@ -27,8 +23,7 @@ use crate::model::statement::{
 };
 use crate::model::users::{Actor, OperatorId, Role};
 use crate::types::region::RegionName;
-use crate::types::ssh::SshError;
-use crate::types::ssh::{PublicKey, Signature};
+use crate::types::ssh::{PublicKey, Signature, SshError};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The records of signed approvals and of revoked certificates.

@@ -3,12 +3,9 @@
 use crate::machine::{ApplyContext, Machine};
 use crate::model::config::ClusterConfig;
 use crate::model::config::edit::Edit;
-use crate::model::promotion::TermChange;
-use crate::model::promotion::{Difference, Promotion, State};
+use crate::model::promotion::{Difference, Promotion, State, TermChange};
 use crate::model::record::RecordKey;
-use crate::model::refusal::Operation;
-use crate::model::refusal::Problem;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::{Operation, Problem, Refusal};
 use crate::model::rules::{RuleChange, RuleId};
 use crate::model::users::{Actor, OperatorId, Role};
 

@@ -5,12 +5,9 @@
 
 use crate::machine::{ApplyContext, Machine};
 use crate::model::config::ClusterConfig;
-use crate::model::promotion::TermChange;
-use crate::model::promotion::{self};
+use crate::model::promotion::{self, TermChange};
 use crate::model::record::RecordKey;
-use crate::model::refusal::Operation;
-use crate::model::refusal::Problem;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::{Operation, Problem, Refusal};
 use crate::model::report::RegionRecord;
 use crate::model::rules::RuleId;
 use crate::model::scope::{Pause, Phase, Scope, ScopeId, ScopePolicy, Tier};

@@ -29,7 +29,7 @@ fn approval(rule: RuleId) -> Command {
 
 fn drain(hours: u64) -> Command {
     let change = RuleDiff::Drain { region: WEST.into(), span: Millis::mins(60 * hours) };
-    Command::ProposeRules(ProposeRules { change, reason: None })
+    Command::ProposeRules(ProposeRules { change, reason: Some("disks".to_owned()) })
 }
 
 fn prefer_leader_command(regions: &[&str]) -> Command {

@@ -52,7 +52,6 @@ fn break_glass_moves_a_lost_scope_and_needs_a_review() {
     break_glass(&mut world, "ana", second, "again").unwrap();
     assert!(world.machine.promotions()[&second].agreed.is_some());
     let refusal = review(&mut world, "ben", id).unwrap_err();
-    assert!(refusal.to_string().contains("was reviewed"));
     assert_eq!(
         refusal.to_string(),
         "cannot review the use of break-glass in P-1: ben has already reviewed it"
@@ -71,5 +70,5 @@ fn ordinary_promotion_needs_no_review() {
 fn break_glass_is_refused_for_a_switchover() {
     let mut world = World::running(Mode::Approve);
     let id = world.switchover("us-west-2");
-    assert_refused(break_glass(&mut world, "ana", id, "now"), "a switchover can wait");
+    assert_refused(break_glass(&mut world, "ana", id, "now"), "only for outages");
 }

@@ -4,8 +4,7 @@
 use super::world::{World, warm};
 use crate::machine::decide::{self, MoveRequest, Requester};
 use crate::model::change::Change;
-use crate::model::checks::Check;
-use crate::model::checks::CheckResult;
+use crate::model::checks::{Check, CheckResult};
 use crate::model::command::{Command, PauseScope, Unpause};
 use crate::model::decision::{Choice, Decision};
 use crate::model::promotion::Kind;

@@ -30,7 +30,7 @@ fn competing_promotion_is_superseded_and_neither_notifies_nor_blocks() {
         "{current_notices:?}"
     );
     let late = world.approve("eve", second).unwrap_err();
-    assert_eq!(late.to_string(), "P-2 is over: superseded by P-1");
+    assert_eq!(late.to_string(), "P-2 has already ended: superseded by P-1");
     let third = world.switchover(EU);
     world.approve("ben", third).unwrap();
     world.advance(Millis::secs(20));

@@ -73,7 +73,7 @@ fn removing_an_approver_voids_their_promotion() {
     let refusal = world.approve("eve", waiting).unwrap_err();
     assert!(matches!(refusal, Refusal::Ended { .. }));
     let shown = refusal.to_string();
-    assert!(shown.contains("is no longer allowed to approve"), "{shown}");
+    assert!(shown.contains("may no longer approve"), "{shown}");
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn edit_of_an_outdated_value_is_refused() {
     let waiting = propose_edits(&mut world, "root", second.clone());
     assert_eq!(waiting, Err(Refusal::RuleWaits { rule: RuleId(1) }));
     world.approve_rule("ben", 1).unwrap();
-    assert_refused(propose_edits(&mut world, "root", second), "limits is not what it was");
+    assert_refused(propose_edits(&mut world, "root", second), "`limits` has changed");
     // The inverse edits revert the change.
     let back = first.into_iter().map(Edit::inverse).collect();
     propose_edits(&mut world, "root", back).unwrap();
@@ -122,13 +122,13 @@ fn edits_cannot_lock_users_out_or_break_residency() {
         propose_edits(&mut world, "root", edits).unwrap_err().to_string()
     };
     let no_admin = refused(|config| drop(config.people.remove(&"root".into())));
-    assert!(no_admin.contains("nobody would be admin"), "{no_admin}");
+    assert!(no_admin.contains("the last admin"), "{no_admin}");
     let one_left = refused(|config| {
         for who in ["ana", "ben", "eve"] {
             config.people.remove(&who.into());
         }
     });
-    assert!(one_left.contains("1 may approve for warm/global, which needs 2"), "{one_left}");
+    assert!(one_left.contains("needs 2 approvers, but only 1"), "{one_left}");
     assert!(refused(|_| {}).contains("nothing would change"));
     let eu = ScopeId::new(Tier::Warm, "eu");
     let (was, mut moved) = (config(&world), config(&world));
@@ -150,7 +150,7 @@ fn removing_the_requester_voids_their_rule_change() {
     let gone = edits(&world, |config| drop(config.people.remove(&"max".into())));
     propose_edits(&mut world, "root", gone).unwrap();
     world.approve_rule("ana", 3).unwrap();
-    assert_refused(world.approve_rule("ben", 2), "people.max may not any more");
+    assert_refused(world.approve_rule("ben", 2), "max, who may no longer");
     let state = &world.machine.rules()[&RuleId(2)].state;
     assert!(matches!(state, rules::RuleState::Ended(rules::RuleOutcome::Void { .. })), "{state:?}");
 }
@@ -183,7 +183,7 @@ fn a_scope_is_added_while_the_cluster_runs() {
     }
     assert_refused(
         propose_edits(&mut world, "root", with_unknown_member),
-        "mars-1, which is no region",
+        "mars-1, which is not a configured region",
     );
     propose_edits(&mut world, "root", edits).unwrap();
     assert!(!world.machine.scopes().contains_key(&cold), "one person is not enough");

@@ -105,27 +105,27 @@ fn drain_is_refused_without_quorum_or_a_target() {
     let mut world = World::running(Mode::Approve);
     let response = request_drain(&mut world, "guest", EAST, HOUR);
     assert!(matches!(response, Err(Refusal::NotAllowed { .. })));
-    assert_refused(request_drain(&mut world, "ana", "mars", HOUR), "not configured");
-    assert_refused(request_drain(&mut world, "ana", EAST, Millis::mins(60 * 25)), "between");
+    assert_refused(request_drain(&mut world, "ana", "mars", HOUR), "no such region");
+    assert_refused(request_drain(&mut world, "ana", EAST, Millis::mins(60 * 25)), "must be from");
     assert_refused(restore(&mut world, EAST), "not drained");
     drain_region(&mut world, WEST, 1);
     assert_refused(
         request_drain(&mut world, "ana", EAST, HOUR),
         "cryptorun region restore us-west-2",
     );
-    assert_refused(request_drain(&mut world, "ana", WEST, HOUR), "drained until");
+    assert_refused(request_drain(&mut world, "ana", WEST, HOUR), "already drained");
     restore(&mut world, WEST).unwrap();
     for region in [WEST, EU] {
         world.workers.get_mut(region).unwrap().up = false;
     }
     world.advance(Millis::secs(30));
-    assert_refused(request_drain(&mut world, "ana", EAST, HOUR), "warm/global has nowhere to go");
+    assert_refused(request_drain(&mut world, "ana", EAST, HOUR), "no region can take warm/global");
     for region in [WEST, EU] {
         world.workers.get_mut(region).unwrap().restart();
     }
     world.lost_regions.insert(EU.into(), world.now);
     world.advance(Millis::mins(2));
-    assert_refused(request_drain(&mut world, "ana", EAST, HOUR), "eu-west-1 is lost");
+    assert_refused(request_drain(&mut world, "ana", EAST, HOUR), "eu-west-1 is already lost");
 }
 
 #[test]

@@ -4,7 +4,7 @@ use super::world::{EAST, WEST, World, assert_refused, warm};
 use crate::machine::notify::due::notices;
 use crate::model::command::{CancelRules, Command, RequestPromotion};
 use crate::model::drill::{DrillPlan, DrillReport, DrillResult};
-use crate::model::promotion::Kind;
+use crate::model::promotion::{Kind, Reason};
 use crate::model::rules::{RuleDiff, RuleId};
 use crate::model::scope::Mode;
 use crate::model::users::Actor;
@@ -133,15 +133,9 @@ fn approval_covers_only_the_planned_moves_at_the_planned_time() {
     for (kind, to) in
         [(Kind::Switchover, WEST), (Kind::Switchover, "eu-west-1"), (Kind::Emergency, WEST)]
     {
-        let reason = Some("drill R-1".to_owned());
-        let request = RequestPromotion {
-            kind,
-            scope: warm(),
-            from: None,
-            to: to.into(),
-            reason: reason.map(Into::into),
-            plan: None,
-        };
+        let reason = Some(Reason::Drill { rule: RuleId(1), due: plan(&world).at });
+        let request =
+            RequestPromotion { kind, scope: warm(), from: None, to: to.into(), reason, plan: None };
         assert_refused(
             world.propose(Actor::Controller, Command::RequestPromotion(request)).answer,
             "does not cover",
@@ -158,7 +152,7 @@ fn approval_covers_only_the_planned_moves_at_the_planned_time() {
         (DrillPlan { home: "eu-west-1".into(), ..valid.clone() }, "is not in"),
         (DrillPlan { every: Millis::ZERO, ..valid.clone() }, "window"),
         (DrillPlan { every: Millis(u64::MAX), ..valid.clone() }, "longer than"),
-        (DrillPlan { at: world.wall(), ..valid.clone() }, "that is over"),
+        (DrillPlan { at: world.wall(), ..valid.clone() }, "not in the future"),
     ] {
         assert_refused(world.propose_rule("ana", RuleDiff::Drill(plan)), why);
     }

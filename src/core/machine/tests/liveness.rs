@@ -5,8 +5,7 @@ use crate::model::command::{Command, Deny};
 use crate::model::plan::Step;
 use crate::model::promotion::{Kind, PromotionId, PromotionOutcome, State, StepState};
 use crate::model::report::WorkerReport;
-use crate::model::scope::KeptUntil;
-use crate::model::scope::{Mode, ScopeId, Tier};
+use crate::model::scope::{KeptUntil, Mode, ScopeId, Tier};
 use crate::types::time::Millis;
 
 fn set_worker_up(world: &mut World, region: &str, is_up: bool) {

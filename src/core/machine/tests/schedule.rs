@@ -74,8 +74,8 @@ fn blocked_switchover_is_retried_and_then_reported_as_missed() {
 #[test]
 fn schedule_rejects_invalid_or_second_requests_and_can_be_cancelled() {
     let mut world = World::running(Mode::Approve);
-    assert_refused(request_scheduled(&mut world, "mars", HOUR), "may not keep it");
-    assert_refused(request_scheduled(&mut world, WEST, Millis::ZERO), "that is over");
+    assert_refused(request_scheduled(&mut world, "mars", HOUR), "is not among the regions");
+    assert_refused(request_scheduled(&mut world, WEST, Millis::ZERO), "not in the future");
     assert_refused(request_scheduled(&mut world, WEST, Millis(HOUR.0 * 24 * 8)), "ahead");
     request_scheduled(&mut world, WEST, HOUR).unwrap();
     world.approve_rule("ben", 1).unwrap();

@@ -96,10 +96,7 @@ fn a_region_is_replaced_only_after_its_scopes_have_left() {
 #[test]
 fn a_new_cluster_adopts_the_workers_data_under_a_higher_token() {
     let mut world = World::running(Mode::Approve);
-    assert_refused(
-        world.propose_rule("root", RuleDiff::Adopt),
-        "no worker reports data from another cluster",
-    );
+    assert_refused(world.propose_rule("root", RuleDiff::Adopt), "no running worker stores data");
     let moved = world.switchover("us-west-2");
     world.approve("ben", moved).unwrap();
     world.advance(Millis::secs(60));

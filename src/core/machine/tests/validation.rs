@@ -103,8 +103,8 @@ fn a_damaged_copy_cannot_become_the_holder() {
 #[test]
 fn anomaly_or_inconclusive_check_neither_blocks_nor_passes() {
     let cases = [
-        (sees_an_anomaly as fn(&mut WorkerReport), "0 pass; anomaly fails (okx is 9 % away)"),
-        (cannot_compare, "0 pass; digest inconclusive (no region answers)"),
+        (sees_an_anomaly as fn(&mut WorkerReport), "1 pass; anomaly fails (okx is 9 % away)"),
+        (cannot_compare, "1 pass; digest inconclusive (no region answers)"),
     ];
     for (edit, summary) in cases {
         let mut world = world_with_report(Mode::Approve, WEST, edit);

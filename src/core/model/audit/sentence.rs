@@ -4,11 +4,8 @@
 //! text must be self-contained. Both directions are in this file so that they stay consistent.
 
 use crate::model::command::Command;
-use crate::model::decision::Decision;
-use crate::model::decision::Predicate;
-use crate::model::promotion::PromotionOutcome;
-use crate::model::promotion::Reason;
-use crate::model::promotion::{Kind, Promotion};
+use crate::model::decision::{Decision, Predicate};
+use crate::model::promotion::{Kind, Promotion, PromotionOutcome, Reason};
 use crate::model::refusal::Refusal;
 use crate::model::rules::RuleOutcome;
 use crate::model::scope::ScopeId;

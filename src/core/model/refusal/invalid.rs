@@ -254,7 +254,7 @@ pub(crate) fn unknown_region(region: &RegionName) -> Refusal {
 impl Operation {
     /// Returns the refusal of this operation.
     pub fn refuse(self, why: Problem) -> Refusal {
-        Refusal::Invalid { what: self, why }
+        Refusal::Invalid { what: self, why: Box::new(why) }
     }
 
     /// Returns the refusal of this operation unless a condition holds.

@@ -3,12 +3,9 @@
 use super::listed::Listed;
 use super::{Roster, RosterSettings, RosterUser};
 use crate::model::config::edit::format_duration;
-use crate::model::refusal::Operation;
-use crate::model::refusal::Problem;
-use crate::model::refusal::Refusal;
+use crate::model::refusal::{Operation, Problem, Refusal};
 use crate::model::session::split_worker_name;
-use crate::model::users::Actor;
-use crate::model::users::{OperatorId, Role};
+use crate::model::users::{Actor, OperatorId, Role};
 use crate::types::ssh::PublicKey;
 use crate::types::text::comma_list;
 use crate::types::time::Millis;

@@ -74,12 +74,9 @@ impl Worker {
         let guard = &self.shared.roster;
         let roster_task =
             spawn.spawn("roster", roster::file::persist(guard, platform.clone(), stop()));
-        spawn.spawn("roster", roster::offer::run(guard, state.clone(), client.clone(), stop()));
+        spawn.spawn("roster", roster::offer::run(guard, client.clone(), stop()));
         if let Some(identity) = self.identity.take() {
-            spawn.spawn(
-                "roster",
-                identity.offer(guard.clone(), state.clone(), client.clone(), stop()),
-            );
+            spawn.spawn("roster", identity.offer(guard.clone(), client.clone(), stop()));
         }
         spawn.spawn("roster", guard.clone().log_refusals(stop()));
         spawn.spawn("residency", self.shared.access.clone().log_residency_conflicts(stop()));

@@ -64,9 +64,12 @@ fn users_are_denied_with_a_reason_before_first_cluster_contact() {
     assert!(session.in_trouble(error.to_owned()));
     assert!(!session.in_trouble(error.to_owned()), "the same error is reported once");
     assert!(access.check_read(&ana, None).unwrap_err().to_string().contains(error));
-    // A node of an older release opens sessions but sends no user table.
     open_session(&session);
-    assert_eq!(access.check_read(&ana, None), Ok(()));
+    assert_eq!(
+        access.check_read(&ana, None),
+        Err(Denied::NoUserTable(None)),
+        "a session grants no role"
+    );
     assert_eq!(session.trouble(), None);
 }
 

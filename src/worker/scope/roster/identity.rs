@@ -79,7 +79,6 @@ impl WorkerIdentity {
     pub fn offer(
         mut self,
         guard: Arc<RosterGuard>,
-        session: Arc<SessionState>,
         client: Arc<SessionClient>,
         stop: CancellationToken,
     ) -> BoxFuture<'static, ()> {

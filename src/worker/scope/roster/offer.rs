@@ -6,7 +6,6 @@
 use super::RosterGuard;
 use cryptorun_client::session::client::SessionClient;
 use cryptorun_client::session::control::Answer;
-use cryptorun_client::session::state::SessionState;
 use cryptorun_core::model::statement::SignedStatement;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
@@ -21,7 +20,6 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 /// Returns the task that offers the entries.
 pub fn run(
     guard: &RosterGuard,
-    session: Arc<SessionState>,
     client: Arc<SessionClient>,
     stop: CancellationToken,
 ) -> BoxFuture<'static, ()> {

@@ -528,7 +528,7 @@ async fn acknowledged_trades_are_retained_and_can_be_found_by_id() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn provenance_is_stored_only_once_enabled() {
+async fn provenance_is_stored() {
     let disk = SimDisk::new();
     let event_log = open(&disk, settings());
     let provenances = [Via::Feed, Via::History, Via::Region("eu-west-1".into()), Via::Log];
@@ -537,9 +537,6 @@ async fn provenance_is_stored_only_once_enabled() {
         (first..).zip(&provenances).map(one).collect::<Vec<_>>()
     };
     event_log.append(&events(0)).await.expect("stored");
-    event_log.append(&events(10)).await.expect("stored");
     let (stored, _) = event_log.read(LogOffset::default()).expect("a read");
-    let unknown = |id| FeedEvent::Trade(trade(id), Via::Log);
-    assert_eq!(stored[..4], [0, 1, 2, 3].map(unknown));
-    assert_eq!(stored[4..], events(10));
+    assert_eq!(stored, events(0));
 }

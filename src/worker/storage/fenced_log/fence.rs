@@ -46,15 +46,12 @@ use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::{Fate, JournalRange};
-use cryptorun_platform::Platform;
-use cryptorun_platform::boxed;
 use cryptorun_platform::disk::Disk;
-use cryptorun_platform::lock;
 use cryptorun_platform::segments::NoSpace;
+use cryptorun_platform::{Platform, boxed, lock};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use tokio::sync::{oneshot, watch};
 

@@ -281,7 +281,7 @@ impl<T: TierTables> Store for SqliteStore<T> {
             if end.seq.is_multiple_of(PRUNE_EVERY_RECORDS) {
                 prune(tx, header.sealed_at)?;
             }
-            set_position::<T>(tx, end)?;
+            set_position(tx, end)?;
             Ok(has_expired)
         })?;
         if has_expired {
@@ -309,7 +309,7 @@ impl<T: TierTables> Store for SqliteStore<T> {
         self.transact(|tx| {
             T::undo(tx, to)?;
             tx.execute("DELETE FROM batch WHERE seq > ?1", [to.cast_signed()])?;
-            set_position::<T>(tx, end)
+            set_position(tx, end)
         })?;
         self.position = end;
         self.observer.on_replaced();
@@ -421,7 +421,7 @@ impl<T: TierTables> Store for SqliteStore<T> {
                 T::CHECKSUMMED.iter().try_for_each(|table| table.remove_triggers(tx))?;
                 tx.execute_batch(T::INSTALL_STAGED)?;
                 tx.execute_batch("DELETE FROM batch; DELETE FROM staged_position;")?;
-                set_position::<T>(tx, staged_at)?;
+                set_position(tx, staged_at)?;
                 recovery::reset_checksums::<T>(tx)
             }
             None => drop_staged::<T>(tx),
@@ -464,7 +464,7 @@ fn prune(tx: &Transaction<'_>, now: WallTime) -> rusqlite::Result<()> {
     tx.prepare_cached("DELETE FROM batch WHERE seq <= ?1")?.execute([last]).map(drop)
 }
 
-fn set_position<T: TierTables>(tx: &Transaction<'_>, end: Position) -> rusqlite::Result<()> {
+fn set_position(tx: &Transaction<'_>, end: Position) -> rusqlite::Result<()> {
     tx.prepare_cached("INSERT OR REPLACE INTO position (one, seq, hash) VALUES (1, ?1, ?2)")?
         .execute(params![end.seq.cast_signed(), end.hash.0])?;
     checksums::set_position(tx, end)

@@ -1,6 +1,5 @@
 use cryptorun_client::session::state::ClockState;
-use cryptorun_core::model::checks::summarize;
-use cryptorun_core::model::checks::{Check, CheckResult};
+use cryptorun_core::model::checks::{Check, CheckResult, summarize};
 use cryptorun_core::model::report::ScopeReport;
 use cryptorun_worker::testkit::{
     EAST, EU, REGIONS, START_MS, TestWorkers, WEST, cold, source, warm,

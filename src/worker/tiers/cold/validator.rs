@@ -16,7 +16,6 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_archive::delta::version::DataFile;
 use cryptorun_core::model::checks::{Check, CheckResult};
-use cryptorun_core::model::decision::Verdict;
 use cryptorun_core::model::loss::format_row_count;
 use cryptorun_core::model::report::ScopeReport;
 use cryptorun_core::model::scope::Tier;

@@ -10,7 +10,6 @@ use crate::ingest::feed::{FeedReport, SymbolReport, SymbolState};
 use crate::ingest::model::{Source, VenueId};
 use crate::tiers::sources::{ScopeSources, SourceSet};
 use crate::tiers::warm::candles::CandleStoreHandle;
-use cryptorun_core::model::decision::Verdict;
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::lock;
 use cryptorun_platform::spawn::Spawn;
@@ -222,6 +221,6 @@ mod tests {
         ));
         let reported = uncovered(&followed, &[], BootTime(1));
         assert_eq!(reported.len(), LISTED_SYMBOLS_MAX + 1);
-        assert_eq!(reported[0], "22 more");
+        assert_eq!(reported[LISTED_SYMBOLS_MAX], "22 more");
     }
 }

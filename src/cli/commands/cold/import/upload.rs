@@ -6,8 +6,6 @@
 use super::to_failure;
 use super::writer::ColdHolderClient;
 use crate::{Context, Failure};
-use bytes::Bytes;
-use cryptorun_archive::import::batch;
 use cryptorun_archive::import::batch_file::BatchFile;
 use cryptorun_archive::import::batching::temporary_file_error;
 use cryptorun_archive::import::columns::RowKind;

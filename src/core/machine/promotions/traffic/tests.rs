@@ -150,7 +150,7 @@ fn driver_that_may_refuse_is_asked_before_the_move() {
     assert_eq!(world.machine.scopes()[&warm()].assigned.as_str(), WEST);
     let note = world.machine.promotions()[&id].step(Step::Preflight).unwrap().state.clone();
     assert!(
-        matches!(&note, StepState::Done { note } if !note.raw().contains("did not say")),
+        matches!(&note, StepState::Done { note } if !note.raw().contains("did not confirm")),
         "{note:?}"
     );
 }
@@ -175,7 +175,7 @@ fn unresponsive_driver_blocks_a_switchover_but_not_a_failover() {
     let id = switchover(&mut world);
     world.advance(Millis::secs(15));
     let why = rollback_reason(&world, id);
-    assert!(why.contains("balancer did not say whether it may go"), "{why}");
+    assert!(why.contains("balancer did not confirm the move"), "{why}");
     world.lost_regions.insert(EAST.into(), world.now);
     world.advance(Millis::secs(90));
     let id = *world.machine.promotions().keys().last().unwrap();

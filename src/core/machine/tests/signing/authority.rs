@@ -3,16 +3,13 @@
 use super::roster::suspension;
 use super::*;
 use crate::machine::tests::world::{EAST, EU, WEST, assert_refused, warm};
-use crate::model::command::AuditDataAct;
-use crate::model::command::ProposeRules;
+use crate::model::command::{AuditDataAct, ProposeRules};
 use crate::model::data_act::{DataAct, IMPORT, MARK_LOST, REVERT_IMPORT, REVERT_OWN_IMPORT};
 use crate::model::record::Record;
 use crate::model::roster::Roster;
-use crate::model::roster::chain::RosterChain;
-use crate::model::roster::chain::RosterRecord;
+use crate::model::roster::chain::{RosterChain, RosterRecord};
 use crate::model::scope::{ScopeId, ScopePolicy, Tier};
-use crate::model::statement::SignedStatement;
-use crate::model::statement::Statement;
+use crate::model::statement::{SignedStatement, Statement};
 use crate::model::users::Actor;
 
 const BOTH: &[&str] = &["root", "ben"];

@@ -58,14 +58,14 @@ fn signature_counts_only_for_its_request_epoch_and_cluster() {
     let (request, other) = (world.request_switchover(WEST), world.request_switchover(EU));
     assert_refused(
         world.submit("ben", request, world.signature("ben", other)),
-        "not for this statement",
+        "the signed text differs",
     );
     let statement = world.machine.statement(request, Purpose::Approve).unwrap().0;
     for (from, to) in
         [("epoch: 0.1", "epoch: 0.2"), ("test 0", "test 1"), ("incarnation: 0", "incarnation: 1")]
     {
         let signature = key("ben").sign(&statement.replace(from, to));
-        assert_refused(world.submit("ben", request, signature), "not for this statement");
+        assert_refused(world.submit("ben", request, signature), "the signed text differs");
     }
     world.sign("ben", request).unwrap();
 }
@@ -83,7 +83,7 @@ fn user_with_two_keys_counts_once_even_through_a_relay() {
         let command = sign_command(request, Purpose::Approve, world.signature(key_name, request));
         world.propose(Actor::Service("console".to_owned()), command).answer
     };
-    assert_refused(relay(&mut world, "phone"), "it needs another person");
+    assert_refused(relay(&mut world, "phone"), "it needs another user");
     relay(&mut world, "ben").unwrap();
     let approval = world.machine.audit().values().rfind(|entry| entry.action == "approve").unwrap();
     assert_eq!(approval.actor, Actor::Person("ben".into()));
@@ -154,7 +154,7 @@ fn break_glass_and_its_review_have_their_own_statements() {
     assert_refused(world.run_as_user("root", unsigned), "a certificate alone");
     world.sign("root", request).unwrap();
     let misused = sign_command(request, Purpose::BreakGlass, world.signature("root", request));
-    assert_refused(world.run_as_user("root", misused), "not for this statement");
+    assert_refused(world.run_as_user("root", misused), "the signed text differs");
     world.sign_for("root", request, Purpose::BreakGlass).unwrap();
     world.advance(Millis::secs(30));
     assert!(world.holder().is_some_and(|holder| holder.as_str() != EAST));

@@ -60,10 +60,10 @@ fn one_admin_cannot_turn_signed_approvals_on_in_a_running_cluster() {
     let keys = [("root".into(), public("root"))].into();
     assert_refused(
         world.propose_rule("root", RuleDiff::Roster(RosterChange::Start { keys })),
-        "keys of 2 approvers",
+        "until 2 approvers",
     );
     let found = RosterChange::Found { user: "root".into(), key: public("root") };
-    assert_refused(world.propose_rule("root", RuleDiff::Roster(found)), "only a new cluster");
+    assert_refused(world.propose_rule("root", RuleDiff::Roster(found)), "your key alone");
     world.switchover(WEST);
     world.enable_signing(&["root", "ben"]);
     assert!(!world.last_promotion().is_open(), "an unsigned approval does not outlive the switch");
@@ -93,7 +93,7 @@ fn quorum_of_a_new_cluster_grows_to_two_as_users_join() {
         invite(&mut world, user, None);
         let request = id_of(join(&mut world, user));
         assert_eq!(id_of(join(&mut world, user)), request, "joining can be repeated");
-        assert_refused(join(&mut world, "thief"), "used with another key");
+        assert_refused(join(&mut world, "thief"), "accepted with another key");
         for signer in signers {
             assert_eq!(world.outcome(request), "waiting");
             world.sign(signer, request).unwrap();
@@ -119,7 +119,7 @@ fn waiting_change_is_signed_again_after_another_has_changed_the_roster() {
     world.agree(add("ana"), &["root", "ben"]);
     assert_eq!(world.machine.lost_signers(request), ["root".into()]);
     assert!(world.notice(NoticeEvent::SignAgain).contains("signature of root no longer counts"));
-    assert_refused(world.submit("ben", request, outdated), "not for this statement");
+    assert_refused(world.submit("ben", request, outdated), "the signed text differs");
     world.sign("ben", request).unwrap();
     assert_eq!(world.outcome(request), "waiting");
     world.sign("root", request).unwrap();
@@ -133,7 +133,10 @@ fn waiting_change_is_signed_again_after_another_has_changed_the_roster() {
 #[test]
 fn departure_is_refused_until_a_successor_has_a_key() {
     let mut world = World::signed(&["root", "ben"]);
-    assert_refused(world.propose_rule("root", world.departure("ben")), "first add the successor");
+    assert_refused(
+        world.propose_rule("root", world.departure("ben")),
+        "first add another approver",
+    );
     world.agree(
         RuleDiff::Roster(RosterChange::AddKey { user: "eve".into(), key: public("eve") }),
         &["root", "ben"],
@@ -146,13 +149,13 @@ fn departure_is_refused_until_a_successor_has_a_key() {
 #[test]
 fn one_admin_suspends_and_two_users_reinstate() {
     let mut world = World::signed(&["root", "ben", "eve"]);
-    assert_refused(world.propose_rule("eve", suspension("ben")), "is not admin");
+    assert_refused(world.propose_rule("eve", suspension("ben")), "lacks the role admin");
     world.agree(suspension("ben"), &["root"]);
     assert_eq!(last_basis(&world), EntryBasis::Suspension);
     assert!(!world.machine.people_table().unwrap().people.contains_key(&"ben".into()));
     let request = id_of(world.propose_rule("root", reinstatement("ben")));
     world.sign("root", request).unwrap();
-    assert_refused(world.sign("ben", request), "is not approver");
+    assert_refused(world.sign("ben", request), "lacks the role approver");
     world.sign("eve", request).unwrap();
     world.move_to(WEST, ["ben", "eve"]);
 }
@@ -165,7 +168,7 @@ fn suspending_the_other_of_two_users_gives_the_admin_no_power() {
         RuleDiff::Roster(RosterChange::AddKey { user: "eve".into(), key: public("forged") });
     let request = id_of(world.propose_rule("root", second_key));
     world.sign("root", request).unwrap();
-    assert_refused(world.sign("ben", request), "is not approver");
+    assert_refused(world.sign("ben", request), "lacks the role approver");
     assert_eq!(world.outcome(request), "waiting");
     world.agree(reinstatement("ben"), &["root", "ben"]);
     assert_eq!(last_basis(&world), EntryBasis::Reinstatement);

@@ -3,8 +3,7 @@
 use super::{START_WALL_MS, World};
 use crate::controller::directive::{self, Directive, HandOver, Want};
 use crate::machine::Machine;
-use crate::model::checks::Check;
-use crate::model::checks::CheckResult;
+use crate::model::checks::{Check, CheckResult};
 use crate::model::command::signing::OfferWorkerKey;
 use crate::model::command::{
     Command, CommandResult, Handover, OpenSession, Outcome, Release, Renew,

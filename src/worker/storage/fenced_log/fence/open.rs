@@ -12,13 +12,11 @@ use cryptorun_core::model::report::Fork;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::Fate;
-use cryptorun_platform::Platform;
 use cryptorun_platform::disk::Disk;
-use cryptorun_platform::lock;
 use cryptorun_platform::segments::{self, Owner, SegmentedLog, Settings, WriterMode};
+use cryptorun_platform::{Platform, lock};
 use std::io;
 use std::path::Path;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock};
 use tokio::sync::watch;
 

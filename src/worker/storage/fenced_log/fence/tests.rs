@@ -565,12 +565,8 @@ async fn shortening_bounds_the_log_without_losing_state() {
         if minute % 700 == 0 {
             read.push(segment_count(&host));
         }
-        if minute == 1_400 {
-            // Allow old segments to be deleted only from here on, as happens once no older binary needs to open the
-            // log.
-        }
     }
-    let is_bounded = read[1] > read[0] + 2 && read[2] <= read[0] + 2;
+    let is_bounded = read.iter().all(|count| *count <= read[0] + 1);
     assert!(is_bounded, "segments after 700, 1400 and 2100 batches: {read:?}");
     let (view, journal, expected_digest) = (sink.view(), sink.journal(), digest(&sink).await);
     let all = records(&sink, Position::START).await;

@@ -1,6 +1,6 @@
 //! Tests of imported candles on assembled workers in three regions.
 
-use super::quality::{add_earlier_trades, get, import, start_workers};
+use super::quality::{get, start_workers};
 use super::*;
 use cryptorun_archive::delta::version::ImportNote;
 use cryptorun_archive::import::candle_batch::CandleGroup;
@@ -12,7 +12,6 @@ use cryptorun_worker::testkit::imports::{
 };
 use cryptorun_worker::testkit::{EU, REGIONS, START_MS, WEST};
 use cryptorun_worker::tiers::cold::import::{BatchImportError, BatchOrder, ImportJob};
-use cryptorun_worker::tiers::cold::{CANDLES, INTERVALS};
 
 const BTC: &str = "BTC/USD";
 const TODAY: u64 = START_MS * 1000 / DAY_US;

@@ -7,7 +7,6 @@ use crate::ingest::ids::{IdSet, SourceIds};
 use crate::ingest::model::Source;
 use crate::storage::codec::{decode, encode};
 use crate::storage::fenced_log::store::StoreError;
-use cryptorun_core::types::position::Position;
 use rusqlite::{OptionalExtension, Transaction, params};
 
 pub(super) const IDS_TABLE_NAME: &str = "ids";
