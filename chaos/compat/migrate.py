@@ -1,4 +1,4 @@
-"""Checks the upgrade from the last release: of killed nodes' folders, and of a running leased program.
+"""Checks the upgrade from the last release: of killed nodes, a backup and a running leased program, and the way back.
 
     PYTHONPATH=chaos/e2e/clients python3 chaos/compat/migrate.py RELEASED_PROGRAM NEW_PROGRAM [SEED]
 
@@ -53,6 +53,8 @@ def killed_folders(released: Path, new: Path, chance: random.Random) -> None:
         stop.set()
         check("scopes moved and rules changed", all(it.result() >= 3 for it in users))
         truth = audit(world)
+        world.run("cluster", "snapshot", "--to", "backup")
+        simulated = simulate(world, truth)
         for process in world.processes():
             if process["name"].startswith(("node-", "worker-")):
                 world.run("lab", "kill", process["name"], "--keep-down")
@@ -61,6 +63,35 @@ def killed_folders(released: Path, new: Path, chance: random.Random) -> None:
                 shutil.rmtree(folder)
                 (world.folder / f"copy-{number}" / folder.name).rename(folder)
             check_copy(f"copy {number}", convert(world, new, chance), count, truth)
+        start_nodes(world, new)
+        check("the released history is replayed", simulate(world, truth) == simulated > 0)
+        restore(world, new, truth)
+
+
+def simulate(world: Demo, entries: list[Entry]) -> int:
+    """Returns the number of decisions in a replay of the nodes' history, for a time that every copy has."""
+    start = entries[0]["at"]["wall"] // 1000
+    window = "/".join(time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(start + it)) for it in (2, 15))
+    command = ["replication", "simulate", "--tier", "warm", "--window", window, "-o", "json"]
+    command += ["--from", REGIONS[0], "--to", REGIONS[2]]
+    wait_for("history", lambda: world.attempt(*command).returncode == 0)
+    return len(json.loads(world.run(*command))["moments"])
+
+
+def restore(world: Demo, new: Path, truth: list[Entry]) -> None:
+    world.stop_started()
+    for folder in data_folders(world):
+        shutil.rmtree(folder)
+    start_nodes(world, new)
+    wait_for("empty nodes", lambda: world.attempt("whoami").returncode == 0)
+    world.run("cluster", "restore", "--from", "backup", "--expect", "3", codes=(6,))
+    check("the released backup is restored", audit(world)[: len(truth)] == truth)
+
+
+def start_nodes(world: Demo, program: Path) -> None:
+    world.stop_started()
+    for region in REGIONS:
+        world.start([str(program), "node", "--config", str(world.data / f"node-{region}.yaml")])
 
 
 def move_scopes(world: Demo, stop: threading.Event) -> int:
@@ -96,9 +127,7 @@ def audit(world: Demo) -> list[Entry]:
 def convert(world: Demo, new: Path, chance: random.Random) -> tuple[list[Entry], int]:
     """Kills the new nodes twice while they convert. Returns the audit log and the highest epoch of `warm/global`."""
     for seconds in (chance.uniform(0, 0.3), chance.uniform(0.3, 1.5), None):
-        world.stop_started()
-        for region in REGIONS:
-            world.start([str(new), "node", "--config", str(world.data / f"node-{region}.yaml")])
+        start_nodes(world, new)
         time.sleep(seconds or 0)
     wait_for("quorum", lambda: world.attempt("cluster", "status", "--check").returncode == 0)
     wait_for("agreement", lambda: world.attempt("cluster", "nodes", "--check").returncode == 0)
@@ -135,6 +164,7 @@ def leased_program(installed: Path, released: Path, new: Path, order: list[str])
         for region in REGIONS:
             world.lease(region, "run", SCOPE, "--", "sh", "-c", script)
         wait_for("leased program", log.exists)
+        take_back(world, installed, released, new, order[1])
         install(new, installed)
         for region in order:
             for role in ("node", "worker"):
@@ -146,6 +176,21 @@ def leased_program(installed: Path, released: Path, new: Path, order: list[str])
         check(f"from {order[0]}, a leased program pauses for {pause:.1f} s", pause <= PAUSE_SECONDS_MAX)
         tokens = [token for _, token in ticks]
         check("no two holders overlap", tokens == sorted(tokens) and tokens[0] < tokens[-1], set(tokens))
+
+
+def take_back(world: Demo, installed: Path, released: Path, new: Path, region: str) -> None:
+    """Upgrades one node, and follows the runbook's rollback."""
+    node, folder = f"node-{region}", data_folders(world)[REGIONS.index(region)]
+    install(new, installed)
+    world.run("lab", "kill", node, "--term")
+    wait_for("conversion", (folder / "upgrading/machine").exists)
+    time.sleep(3)
+    check("an upgraded node stays out of the released cluster", world.attempt("cluster", "nodes", "--check").returncode != 0)
+    world.run("lab", "kill", node, "--keep-down")
+    subprocess.check_call("rm -r raft machine && mv upgrading/* . && rmdir upgrading", shell=True, cwd=folder)
+    install(released, installed)
+    world.run("lab", "start", node)
+    wait_for("agreement", lambda: world.attempt("cluster", "nodes", "--check").returncode == 0, 60)
 
 
 def install(program: Path, to: Path) -> None:
