@@ -11,13 +11,11 @@ use crate::etcd::Etcd;
 use crate::report::{PerfThreshold, check_thresholds};
 use crate::{BenchError, ResultExt, host};
 use clap::Args;
-use cryptorun_lab::demo::DemoOptions;
 use cryptorun_lab::protocol::KillSignal;
 use cryptorun_lab::supervisor::Supervisor;
 use cryptorun_platform::clock::{Clock, SystemClock};
 use futures_util::future::select_all;
 use std::future::Future;
-use std::path::PathBuf;
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -37,9 +35,6 @@ pub struct Options {
     /// Number of failovers with production timers, timed from the grant to fresh candles; each takes two minutes
     #[arg(long, default_value_t = 3)]
     fresh: usize,
-    /// An older cryptorun binary to compare with, for --fresh
-    #[arg(long, value_name = "FILE")]
-    older: Option<PathBuf>,
     #[command(flatten)]
     lab_args: BenchLabArgs,
 }
@@ -127,22 +122,14 @@ async fn measure_region_loss(options: &Options) -> Result<PerfThreshold, BenchEr
     Ok(PerfThreshold::at_most("region lost ≤ 6 300 ms", 6_300.0, took).failing_beyond(7_500.0))
 }
 
-/// Measures the time from a failover's lease grant until fresh candles are served. Runs of the current and the older
-/// binary alternate, so that both see the same host load.
+/// Measures the time from a failover's lease grant until fresh candles are served.
 async fn measure_fresh_candles(options: &Options) -> Result<PerfThreshold, BenchError> {
-    let (mut own, mut older) = (Vec::new(), Vec::new());
+    let mut own = Vec::new();
     for _ in 0..options.fresh {
-        let lab = options.lab_args.lab_options("fresh");
-        own.push(fresh_candles::measure(lab.clone()).await?);
-        if let Some(program) = options.older.clone() {
-            older.push(fresh_candles::measure(DemoOptions { program, ..lab }).await?);
-        }
+        own.push(fresh_candles::measure(options.lab_args.lab_options("fresh")).await?);
     }
     let own =
         print_median("grant to fresh candles in both remaining regions, shipped timers", &own);
-    if !older.is_empty() {
-        print_median("the same of the older program", &older);
-    }
     Ok(PerfThreshold::at_most("fresh candles ≤ 3 000 ms", 3_000.0, own))
 }
 

@@ -20,7 +20,7 @@ impl From<NotText> for io::Error {
     }
 }
 
-/// What to do with bytes that are invalid in the file's encoding.
+/// The treatment of bytes that are invalid in the file's encoding.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum InvalidBytes {
     Reject,

@@ -229,6 +229,6 @@ mod tests {
         assert_eq!(covering(&share), [3, 7]);
         assert_eq!(covering(&[of(3, &[alts]), of(7, &[majors, alts])]), [7], "a worker joins");
         assert_eq!(covering(&[of(7, &[majors]), of(3, &[majors])]), [3]);
-        assert_eq!(covering(&[of(7, &[]), of(3, &[])]), [3], "an older node names no scopes");
+        assert_eq!(covering(&[of(7, &[]), of(3, &[])]), [3], "workers that have no scope yet");
     }
 }

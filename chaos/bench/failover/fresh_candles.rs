@@ -1,7 +1,6 @@
 //! Measures the time from a failover's grant until the remaining regions serve fresh candles.
 //!
-//! Candles are fresh when they include the venue's trades up to shortly before the grant. The age that a worker reports
-//! is not used, because older versions report it incorrectly.
+//! Candles are fresh when they include the venue's trades up to shortly before the grant.
 
 use crate::{BenchError, ResultExt, cluster};
 use cryptorun_core::model::scope::Tier;

@@ -72,7 +72,7 @@ fn build_audit_chain(count: u64) -> (Vec<AuditEntry>, AuditHead) {
     (entries.collect(), head)
 }
 
-/// Returns a mock node that always reports an intact chain and, like an old release, ignores search filters.
+/// Returns a mock node that always reports an intact chain and ignores search filters.
 pub fn node(entries: Vec<AuditEntry>, head: AuditHead) -> MockCluster {
     let end = head.end;
     let verdict = AuditVerdict { checked: end.seq, start: Position::START, end, broken_at: None };

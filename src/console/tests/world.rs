@@ -221,7 +221,6 @@ impl Script {
                 let number = |name| {
                     parameters.get(name).map_or(1, |it: &String| it.parse::<usize>().unwrap())
                 };
-                // Ignore the `search` parameter and return every audit entry, as a node of an older release does.
                 let entries: Vec<_> =
                     self.audit.iter().skip(number("from") - 1).take(number("limit")).collect();
                 json!({ "entries": entries, "end": end })

@@ -39,7 +39,7 @@ pub(super) async fn renew(call: ApiCall) -> JsonResult<RenewAnswer> {
 /// Parses a renewal. An application is built with the client of any release, so its report may have an earlier form.
 pub(super) fn parse_renewal(session: &SessionKey, body: &[u8]) -> ApiResult<RenewRequest> {
     let mut request: RenewRequest = parse_body(body)?;
-    if !session.is_worker() {
+    if !session.is_worker() && body.windows(8).any(|it| it == b"\"checks\"") {
         let report = parse_body::<serde_json::Value>(body)?["report"].take();
         request.report = cryptorun_core::migrate::from_json("WorkerReport", report)
             .map_err(RequestFailure::bad_request)?;

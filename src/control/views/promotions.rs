@@ -7,7 +7,7 @@ use cryptorun_core::machine::decide::{MoveRequest, decide};
 use cryptorun_core::machine::silence::Silence;
 use cryptorun_core::model::decision::Decision;
 use cryptorun_core::model::notify::Receipt;
-use cryptorun_core::model::promotion::{BoundFacts, Kind, Promotion, State};
+use cryptorun_core::model::promotion::{Kind, Promotion, State};
 use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::types::link_stats::Reach;
 use cryptorun_core::types::time::Millis;
@@ -31,9 +31,7 @@ pub fn promotion_status(
     };
     let decision = promotion.is_open().then(|| decide(machine, &ask).ok()).flatten();
     let differences = match &decision {
-        Some(decision) if waiting => {
-            promotion.bound.differences(&current_bound_facts(machine, promotion, decision))
-        }
+        Some(decision) if waiting => promotion.bound.differences(&machine.approval_terms(decision)),
         _ => Vec::new(),
     };
     PromotionStatus {
@@ -54,30 +52,6 @@ fn receipts_for(machine: &Machine, promotion: &Promotion) -> Vec<Receipt> {
     let mut found: Vec<Receipt> = machine.receipts().values().filter(about).cloned().collect();
     found.sort_by_key(|receipt| receipt.at.log);
     found
-}
-
-/// Returns the current values of everything that an approval depends on: the scope's assignment, the target, the plan,
-/// the conditions' verdicts and the possible data loss.
-fn current_bound_facts(
-    machine: &Machine,
-    promotion: &Promotion,
-    decision: &Decision,
-) -> BoundFacts {
-    let scope = machine.scopes().get(&promotion.scope);
-    BoundFacts {
-        assignment_version: scope.map_or(0, |scope| scope.assignment_version),
-        from: scope.map_or(promotion.from.clone(), |scope| scope.assigned.clone()),
-        to: decision.to.clone(),
-        kind: decision.kind,
-        plan: decision.plan.hash(),
-        verdicts: decision
-            .predicates
-            .iter()
-            .filter(|predicate| promotion.bound.verdicts.contains_key(&predicate.name))
-            .map(|predicate| (predicate.name, predicate.verdict))
-            .collect(),
-        loss_ceiling: decision.loss.clone(),
-    }
 }
 
 /// Builds the response to a dry run. `refusal` is the refusal that the real request would get.

@@ -53,6 +53,14 @@ pub struct Diagnosis {
 }
 
 impl Diagnosis {
+    fn new(class: Class, severity: Severity, lasting: Millis, evidence: Vec<Evidence>) -> Self {
+        Self { class, severity, lasting, confirmed: true, doubt: None, evidence }
+    }
+
+    fn confirmed_if(self, confirmed: bool) -> Self {
+        Self { confirmed, ..self }
+    }
+
     /// Returns whether users see the diagnosis: a lost region or holder at once, other classes once confirmed.
     pub fn is_shown(&self) -> bool {
         self.confirmed || matches!(self.class, Class::RegionLost { .. } | Class::HolderLost { .. })
@@ -110,16 +118,9 @@ fn overdue_promotions(machine: &Machine) -> impl Iterator<Item = Diagnosis> {
     machine.open_promotions().filter_map(move |promotion| {
         let (step, due) = promotion.overdue(now, machine.session_expiry())?;
         let (deadline, scope) = (step.deadline(machine.session_expiry()), promotion.scope.clone());
-        Some(Diagnosis {
-            class: Class::PromotionOverdue { promotion: promotion.id, scope, step },
-            severity: Severity::Page,
-            lasting: now.since(due),
-            confirmed: true,
-            doubt: None,
-            evidence: vec![
-                format!("{step} in {} has not finished within {deadline}", promotion.to).into(),
-            ],
-        })
+        let class = Class::PromotionOverdue { promotion: promotion.id, scope, step };
+        let evidence = vec![Evidence::StepOverdue { step, region: promotion.to.clone(), deadline }];
+        Some(Diagnosis::new(class, Severity::Page, now.since(due), evidence))
     })
 }
 
@@ -144,14 +145,18 @@ fn add_drained_regions(machine: &Machine, found: &mut Vec<Diagnosis>) {
             other.severity = Severity::Info;
         }
         let why = raw_reason(&drain.reason);
-        found.push(Diagnosis {
-            class: Class::Drained { region: drain.region.clone() },
-            severity: Severity::Info,
-            lasting: now.log.since(drain.at.log),
-            confirmed: true,
-            doubt: None,
-            evidence: vec![format!("until {} by {}: {why}", drain.until_wall, drain.rule).into()],
-        });
+        let class = Class::Drained { region: drain.region.clone() };
+        let evidence = Evidence::Drained {
+            until: drain.until_wall,
+            rule: drain.rule,
+            reason: why.to_string(),
+        };
+        found.push(Diagnosis::new(
+            class,
+            Severity::Info,
+            now.log.since(drain.at.log),
+            vec![evidence],
+        ));
     }
 }
 

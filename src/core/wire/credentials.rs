@@ -31,10 +31,8 @@ pub struct Credentials {
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub revoked: BTreeSet<RevokedCertificate>,
     /// The number of revoked certificates that the process has received from the cluster.
-    #[serde(default)]
     pub replicated_revocations: u64,
     /// The number of refused certificates of trusted CAs that the process's current lists lack.
-    #[serde(default)]
     pub unlisted: u64,
 }
 

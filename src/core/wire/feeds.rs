@@ -21,16 +21,12 @@ pub struct HotFeed {
     /// Time left of a pause of REST requests that the venue asked for.
     pub rest_paused: Millis,
     /// The venue's limit, while it is below the built-in pace of REST requests.
-    #[serde(default)]
     pub rest_limit: Option<RestLimit>,
     /// Pairs that the venue's tickers prove without a request of their own.
-    #[serde(default)]
     pub proven_in_bulk: u64,
     /// Why the tickers are not used for that.
-    #[serde(default)]
     pub ticker_problem: Option<String>,
     /// Frames that could not be read since the worker started.
-    #[serde(default)]
     pub unreadable_frames: u64,
     /// Pairs configured for the venue.
     pub pairs: u64,

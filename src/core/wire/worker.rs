@@ -79,7 +79,6 @@ pub struct CandleRow {
     /// Traded quantity.
     pub volume: String,
     /// The part of the volume that takers bought; null in candles from before cluster version 5.
-    #[serde(default)]
     pub taker_buy_volume: Option<String>,
     pub trades: u64,
     /// `open`, `closed` or `revised`.
@@ -87,16 +86,12 @@ pub struct CandleRow {
     /// How often the candle was revised.
     pub revision: u32,
     /// Whether the candle is known to contain every trade, that is, whether `quality` is `proven`.
-    #[serde(default)]
     pub complete: bool,
     /// Whether the candle is proven to contain every trade. Absent in responses of workers before 0.4.0.
-    #[serde(default)]
     pub quality: Option<Quality>,
     /// Why the quality is not `proven`; otherwise empty.
-    #[serde(default)]
     pub reason: String,
     /// Whether a price break lies between the previous candle's close and this one's.
-    #[serde(default)]
     pub price_break: bool,
     /// `drift` or `quarantined` if the writer's clock was off when it wrote this row.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -196,7 +191,6 @@ pub struct Candles {
     /// The time since `proven_to`.
     pub staleness: Millis,
     /// Every trade before this time is in the candles, or is known to be lost.
-    #[serde(default)]
     pub proven_to: Option<WallTime>,
     /// The time up to which the connection to every venue had delivered data.
     pub watermark: WallTime,
@@ -220,7 +214,6 @@ pub struct HotStream {
     /// The highest trade id received.
     pub last: Option<u64>,
     /// Every trade before this time has arrived, or is known to be lost.
-    #[serde(default)]
     pub proven_to: Option<WallTime>,
     /// The time up to which the venue's connection has delivered data.
     pub watermark: WallTime,
@@ -275,19 +268,16 @@ pub struct HotQuote {
     /// Absent until a book has been verified.
     pub best: Option<BestPrices>,
     /// Whether the prices may be out of date.
-    #[serde(default)]
     pub stale: bool,
     /// The reason why the prices are stale.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
     /// How long the source had no verified order book within the last five minutes.
-    #[serde(default)]
     pub doubted: Millis,
     /// The delay from the venue to the region; absent without a feed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delay: Option<Millis>,
     /// Whether the receiving region's clock is more than a second off, which makes times and delays unreliable.
-    #[serde(default)]
     pub timing_uncertain: bool,
 }
 
@@ -395,7 +385,6 @@ pub struct ColdTable {
     /// The total size of the files.
     pub bytes: u64,
     /// Files of earlier versions that were deleted after compaction.
-    #[serde(default)]
     pub cleaned: u64,
     /// If the result is partial, the day at which to continue. The next request passes it as `from`, together with
     /// `table`.
@@ -404,15 +393,12 @@ pub struct ColdTable {
     /// Files fetched from other regions in the last backfill.
     pub fetched: u64,
     /// Files that are being copied from other regions.
-    #[serde(default)]
     pub copying: u64,
     /// The bytes left to copy.
-    #[serde(default)]
     pub copying_bytes: u64,
     /// Files that no region could supply.
     pub missing: u64,
     /// Files that were recently found damaged or gone, whether or not they have been repaired since.
-    #[serde(default)]
     pub damaged: u64,
     /// The names of the first affected files.
     pub named: Vec<String>,
@@ -436,10 +422,8 @@ pub struct ImportedRows {
     /// The time of the first overlapping row.
     pub overlapping_from: Option<WallTime>,
     /// Rows skipped because they contradict stored trades.
-    #[serde(default)]
     pub conflicting: u64,
     /// Rows skipped because their file has an equal row with the same id; the client counts them.
-    #[serde(default)]
     pub repeated: u64,
 }
 

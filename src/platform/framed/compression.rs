@@ -7,8 +7,6 @@ use std::io::{self, Write};
 use zstd::stream::raw::{DParameter, Decoder, Operation};
 use zstd::stream::write::Encoder;
 
-/// The `kind` of the hello of a server that reads compressed frames. Older servers send zero.
-pub const READS_COMPRESSED: u8 = 1;
 /// A window of 512 KiB. It also limits the memory that a peer can make the reader use.
 const WINDOW_LOG: u32 = 19;
 const LEVEL: i32 = 1;

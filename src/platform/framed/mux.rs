@@ -159,7 +159,7 @@ impl Mux {
         self.close(error.map_or_else(|| reason.to_owned(), |error| error.to_string()));
     }
 
-    /// Compresses all later frames. The peer must be able to read them.
+    /// Compresses all later frames.
     pub fn compress(&self) {
         self.writer.try_send(Frame::without_body(FrameType::Compress, 0));
     }

@@ -20,7 +20,6 @@ use crate::spawn::Spawn;
 use crate::tls::{ClientTls, Expect, Protocol, TlsStore, error_chain, refused_by_peer};
 
 use super::FramedTiming;
-use super::compression::READS_COMPRESSED;
 use super::mux::{ConnectionRole, Mux};
 use super::wire::{FrameReader, FrameType};
 
@@ -292,9 +291,7 @@ impl Connector {
             Ok(Ok(Some(frame))) if frame.typ == FrameType::Hello => {
                 let mux =
                     Mux::start(reader, write, ConnectionRole::Client, self.timing, &self.spawn);
-                if frame.kind >= READS_COMPRESSED {
-                    mux.compress();
-                }
+                mux.compress();
                 return Ok(mux);
             }
             Ok(Ok(Some(_))) => format!("{addr} sent an invalid hello"),

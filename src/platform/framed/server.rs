@@ -13,7 +13,6 @@ use crate::net::{Peer, PeerHandler};
 use crate::spawn::{Spawn, TokioSpawn};
 
 use super::FramedTiming;
-use super::compression::READS_COMPRESSED;
 use super::mux::{ConnectionRole, Mux};
 use super::wire::{Frame, FrameReader, FrameType};
 
@@ -52,10 +51,7 @@ async fn serve_one(
     let mux = Mux::start(FrameReader::new(read), write, role, FramedTiming::default(), &spawn);
     // A send error can be ignored: it means that the connection has closed, which the code below detects through
     // `mux.closed`.
-    let _ = mux
-        .writer
-        .send(Frame { kind: READS_COMPRESSED, ..Frame::without_body(FrameType::Hello, 0) })
-        .await;
+    let _ = mux.writer.send(Frame::without_body(FrameType::Hello, 0)).await;
     tokio::select! {
         () = mux.closed.cancelled() => {}
         () = shutdown.cancelled() => drain(&mux, &running).await,

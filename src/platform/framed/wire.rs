@@ -32,7 +32,7 @@ pub enum FrameType {
     Pong = 10,
     /// Sent by the server to stop new calls on this connection. In-flight calls still complete.
     Bye = 11,
-    /// All later bytes from the sender are compressed. A client sends it if the hello allows, and the server follows.
+    /// All later bytes from the sender are compressed. A client sends it after the hello, and the server follows.
     Compress = 12,
 }
 

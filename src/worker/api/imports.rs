@@ -135,7 +135,7 @@ pub(super) async fn import(
     let batch = ImportBatch {
         live_from_us: live.iter().map(live_from).collect(),
         groups,
-        note: Some(note.clone()),
+        note: note.clone(),
         is_dry_run: q.dry_run,
         skips_conflicts: q.skip_conflicts,
     };

@@ -42,7 +42,7 @@ pub fn import_note(import: u64) -> ImportNote {
 }
 
 pub fn batch(import: u64, group: Group) -> ImportBatch {
-    ImportBatch { groups: vec![group], note: Some(import_note(import)), ..ImportBatch::default() }
+    ImportBatch { groups: vec![group], note: import_note(import), ..ImportBatch::default() }
 }
 
 /// Returns a daily candle for each of these days since 1970.

@@ -22,17 +22,11 @@ pub fn degraded_holder(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
     let session = machine.live_session(&machine.live_lease(&scope.id)?.holder)?;
     let cause = session.report.scopes.get(&scope.id)?.read_only_cause()?;
     let since = session.stalled.get(&scope.id).map(|stall| stall.since);
-    Some(Diagnosis {
-        class: Class::HolderDegraded { scope: scope.id.clone(), region: session.region.clone() },
-        severity: Severity::Page,
-        lasting: since.map_or(Millis::ZERO, |since| machine.now().log.since(since)),
-        confirmed: true,
-        doubt: None,
-        evidence: vec![Evidence::CannotWrite {
-            worker: session.key.worker.clone(),
-            cause: cause.to_owned(),
-        }],
-    })
+    let class = Class::HolderDegraded { scope: scope.id.clone(), region: session.region.clone() };
+    let lasting = since.map_or(Millis::ZERO, |since| machine.now().log.since(since));
+    let evidence =
+        Evidence::CannotWrite { worker: session.key.worker.clone(), cause: cause.to_owned() };
+    Some(Diagnosis::new(class, Severity::Page, lasting, vec![evidence]))
 }
 
 pub(super) fn failed_checks(machine: &Machine) -> Vec<Diagnosis> {
@@ -41,25 +35,25 @@ pub(super) fn failed_checks(machine: &Machine) -> Vec<Diagnosis> {
         for (scope, report) in &session.report.scopes {
             for (check, cause) in report.failures().filter(|(check, _)| check.is_about_integrity())
             {
-                let (region, evidence) = match (check, holder(machine, scope)) {
+                let (region, seen_in) = match (check, holder(machine, scope)) {
                     // Without a holder no trades are written, and a missing holder has its own diagnosis.
                     (Check::Coverage, None) => continue,
                     (Check::Coverage, Some(holder))
                         if is_gap_caused_by_holder(machine, scope, holder) =>
                     {
-                        (&holder.region, format!("{check} in {}: {cause}", session.region))
+                        (&holder.region, Some(session.region.clone()))
                     }
-                    _ => (&session.region, format!("{check}: {cause}")),
+                    _ => (&session.region, None),
                 };
-                let diagnosis = found.entry((scope, region)).or_insert_with(|| Diagnosis {
-                    class: Class::CheckFailed { scope: scope.clone(), region: region.clone() },
-                    severity: Severity::Ticket,
-                    lasting: Millis::ZERO,
-                    confirmed: true,
-                    doubt: None,
-                    evidence: Vec::new(),
+                let diagnosis = found.entry((scope, region)).or_insert_with(|| {
+                    let class = Class::CheckFailed { scope: scope.clone(), region: region.clone() };
+                    Diagnosis::new(class, Severity::Ticket, Millis::ZERO, Vec::new())
                 });
-                diagnosis.evidence.push(evidence.into());
+                diagnosis.evidence.push(Evidence::CheckFailed {
+                    check,
+                    seen_in,
+                    cause: cause.to_string(),
+                });
                 if report.is_escalated {
                     diagnosis.severity = Severity::Page;
                 }

@@ -73,7 +73,7 @@ fn rtt_outlier(from: &RegionRecord, to: &RegionName) -> Option<(u64, u64)> {
 
 /// Returns evidence if a region responds slowly to all other regions while they respond to each other as usual, which
 /// rules out the links as the cause.
-fn slow_response_evidence(machine: &Machine, region: &RegionName) -> Option<Vec<String>> {
+fn slow_response_evidence(machine: &Machine, region: &RegionName) -> Option<Vec<Evidence>> {
     let witnesses: Vec<&RegionRecord> = other_regions(machine, region).collect();
     if witnesses.len() < 2 {
         return None;
@@ -84,8 +84,11 @@ fn slow_response_evidence(machine: &Machine, region: &RegionName) -> Option<Vec<
     }
     let evidence_of = |witness: &&RegionRecord| {
         let (now, usual) = rtt_outlier(witness, region)?;
-        let (name, now, usual) = (&witness.name, now / 1000, usual / 1000);
-        Some(format!("{name} waits {now} ms for it, usually {usual} ms"))
+        Some(Evidence::SlowResponse {
+            witness: witness.name.clone(),
+            ms: now / 1000,
+            usual_ms: usual / 1000,
+        })
     };
     witnesses.iter().map(evidence_of).collect()
 }
@@ -103,15 +106,10 @@ pub(super) fn region_faults(machine: &Machine) -> Vec<Diagnosis> {
                 continue;
             };
             let lasting = machine.now().log.since(*since);
-            let confirmed = lasting >= CONFIRMED_AFTER;
-            found.push(Diagnosis {
-                class,
-                severity,
-                lasting,
-                confirmed,
-                doubt: None,
-                evidence: evidence.into_iter().map(Evidence::Text).collect(),
-            });
+            found.push(
+                Diagnosis::new(class, severity, lasting, evidence)
+                    .confirmed_if(lasting >= CONFIRMED_AFTER),
+            );
         }
     }
     found
@@ -128,26 +126,22 @@ fn classify_fault(
     machine: &Machine,
     record: &RegionRecord,
     fault: &RegionFault,
-) -> Option<(Class, Severity, Vec<String>)> {
+) -> Option<(Class, Severity, Vec<Evidence>)> {
     let (report, region) = (&record.report, record.name.clone());
     Some(match fault {
         RegionFault::Disk => {
             let (severity, what) = match worst_disk(machine, &region) {
                 DiskState::Ok => return None,
-                DiskState::Slow => (Severity::Ticket, "its syncs take longer than a second"),
-                DiskState::Full => (Severity::Page, "it is full; stored data is kept"),
-                DiskState::Failed => (Severity::Page, "it has failed, so its process stops"),
+                DiskState::Slow => (Severity::Ticket, Evidence::SyncsSlow),
+                DiskState::Full => (Severity::Page, Evidence::FullDiskKeepsData),
+                DiskState::Failed => (Severity::Page, Evidence::FailedDiskStops),
             };
-            (Class::SlowDisk { region }, severity, vec![what.to_owned()])
+            (Class::SlowDisk { region }, severity, vec![what])
         }
         RegionFault::Errors => {
-            let answers = report.answers;
-            let what = format!(
-                "{} of {} responses in the last minute were errors ({} per thousand)",
-                answers.errors,
-                answers.all,
-                answers.errors_permille()
-            );
+            let (errors, all) = (report.answers.errors, report.answers.all);
+            let what =
+                Evidence::Errors { errors, all, permille: report.answers.errors_permille().into() };
             (Class::ErrorsHigh { region }, Severity::Ticket, vec![what])
         }
         RegionFault::Clock => {
@@ -157,26 +151,21 @@ fn classify_fault(
                 off if off <= CLOCK_CRITICAL_MS => Severity::Ticket,
                 _ => Severity::Page,
             };
-            let what = format!(
-                "{process} is {} ms off, to within {} ms; the target is {CLOCK_TARGET_MS} ms",
-                offset.ms, offset.within_ms
-            );
-            let quarantine = record.clock_wrong_at.map(|at| {
-                let right_for = machine.now().log.since(at);
-                format!(
-                    "in quarantine until it has been right for {CLOCK_RECOVERY_PERIOD}: {right_for} now"
-                )
-            });
+            let (process, ms, within_ms) = (process.to_string(), offset.ms, offset.within_ms);
+            let what = Evidence::ClockOffset { process, ms, within_ms, target_ms: CLOCK_TARGET_MS };
+            let right_for = record.clock_wrong_at.map(|at| machine.now().log.since(at));
+            let quarantine = right_for
+                .map(|has| Evidence::ClockQuarantine { needs: CLOCK_RECOVERY_PERIOD, has });
             let evidence = [what].into_iter().chain(quarantine).collect();
             (Class::ClockBad { region }, severity, evidence)
         }
         RegionFault::Load => {
             let mut evidence = slow_response_evidence(machine, &region).unwrap_or_default();
             if was_suspended(report) {
-                let (longest, all) = (report.stood_still, report.held_up);
-                evidence.push(format!(
-                    "it was suspended for {longest} at once, and for {all} of the last minute"
-                ));
+                evidence.push(Evidence::Suspensions {
+                    longest: report.stood_still,
+                    all: report.held_up,
+                });
             }
             (Class::Overloaded { region }, Severity::Ticket, evidence)
         }
@@ -204,15 +193,14 @@ fn diagnose_venue(
     mut regions: Vec<(&RegionRecord, Millis)>,
 ) -> Diagnosis {
     regions.sort_by_key(|(_, lasting)| std::cmp::Reverse(*lasting));
-    let mut evidence: Vec<String> = regions
+    let silent = regions
         .iter()
-        .map(|(record, lasting)| format!("no valid data in {} for {lasting}", record.name))
-        .collect();
+        .map(|&(it, lasting)| Evidence::NoVenueData { region: it.name.clone(), lasting });
     let receives_venue =
         |record: &&RegionRecord| record.report.feeds.get(venue).is_some_and(|feed| feed.live);
-    evidence.extend(
-        fresh_regions(machine).filter(receives_venue).map(|r| format!("{} receives it", r.name)),
-    );
+    let live = fresh_regions(machine).filter(receives_venue);
+    let evidence =
+        silent.chain(live.map(|it| Evidence::ReceivesVenue { region: it.name.clone() })).collect();
     let venue = venue.to_owned();
     let (class, severity, lasting) = match regions.as_slice() {
         [(only, lasting)] => {
@@ -225,15 +213,7 @@ fn diagnose_venue(
             (Class::ProviderOutage { venue }, Severity::Page, lasting)
         }
     };
-    let confirmed = lasting > VENUE_CONFIRMED_AFTER;
-    Diagnosis {
-        class,
-        severity,
-        lasting,
-        confirmed,
-        doubt: None,
-        evidence: evidence.into_iter().map(Evidence::Text).collect(),
-    }
+    Diagnosis::new(class, severity, lasting, evidence).confirmed_if(lasting > VENUE_CONFIRMED_AFTER)
 }
 
 /// Diagnoses holders that renew their leases but do not process their input.
@@ -276,15 +256,13 @@ fn diagnose_stall(machine: &Machine, session: &Session, scope: &ScopeId) -> Opti
         return None;
     }
     let lasting = machine.now().log.since(since);
-    Some(Diagnosis {
-        class: Class::StalledWorker { scope: scope.clone(), region: session.region.clone() },
-        severity: Severity::Page,
-        lasting,
-        confirmed: lasting >= CONFIRMED_AFTER,
-        doubt: None,
-        evidence: vec![
-            Evidence::NoProgress { worker: session.key.worker.clone(), renewals },
-            Evidence::BatchOverdue,
-        ],
-    })
+    let class = Class::StalledWorker { scope: scope.clone(), region: session.region.clone() };
+    let evidence = vec![
+        Evidence::NoProgress { worker: session.key.worker.clone(), renewals },
+        Evidence::BatchOverdue,
+    ];
+    Some(
+        Diagnosis::new(class, Severity::Page, lasting, evidence)
+            .confirmed_if(lasting >= CONFIRMED_AFTER),
+    )
 }

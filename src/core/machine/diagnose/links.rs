@@ -97,17 +97,13 @@ fn diagnose_flapping(
     if most <= FLAP_THRESHOLD {
         return None;
     }
-    let mut evidence =
-        vec![format!("{most} changes within {STATS_WINDOW}"), describe_reachability(a, b)];
+    let mut evidence = vec![
+        Evidence::LinkChanges { changes: most, within: STATS_WINDOW },
+        describe_reachability(a, b),
+    ];
     evidence.extend(b_record.map(|b| describe_reachability(b, &a.name)));
-    Some(Diagnosis {
-        class: Class::Flapping { a: a.name.clone(), b: b.clone() },
-        severity: Severity::Ticket,
-        lasting: STATS_WINDOW,
-        confirmed: true,
-        doubt: None,
-        evidence: evidence.into_iter().map(Evidence::Text).collect(),
-    })
+    let class = Class::Flapping { a: a.name.clone(), b: b.clone() };
+    Some(Diagnosis::new(class, Severity::Ticket, STATS_WINDOW, evidence))
 }
 
 /// Diagnoses the link between two regions that both report.
@@ -132,7 +128,7 @@ fn diagnose_reporting_link(
     let evidence = vec![
         describe_reachability(a, &b.name),
         describe_reachability(b, &a.name),
-        format!("both {} and {} report through the log", a.name, b.name),
+        Evidence::BothReport { a: a.name.clone(), b: b.name.clone() },
     ];
     Some(link_diagnosis(class, lasting, evidence))
 }
@@ -162,14 +158,12 @@ fn diagnose_link_to_silent(
     let mut evidence = vec![
         describe_reachability(a, &b.name),
         describe_reachability(third, &b.name),
-        format!("no report from {} is committed", b.name),
+        Evidence::NoCommittedReport { region: b.name.clone() },
     ];
     let b_hears_a = third.report.hears.get(&b.name).is_some_and(|hears| hears.contains(&a.name));
     if b_hears_a && !receives_probes(a, &b.name) {
-        evidence.push(format!(
-            "{} told {} that it receives probes from {}",
-            b.name, third.name, a.name
-        ));
+        let [region, witness, from] = [b, third, a].map(|it| it.name.clone());
+        evidence.push(Evidence::ReceivesProbes { region, witness, from });
         return Some(link_diagnosis(one_way(b, a), lasting, evidence));
     }
     Some(link_diagnosis(link_cut(records, a, b), lasting, evidence))
@@ -199,21 +193,13 @@ fn link_cut(records: &[&RegionRecord], a: &RegionRecord, b: &RegionRecord) -> Cl
     }
 }
 
-fn link_diagnosis(class: Class, lasting: Millis, evidence: Vec<String>) -> Diagnosis {
-    let confirmed = lasting >= CONFIRMED_AFTER;
-    Diagnosis {
-        class,
-        severity: Severity::Ticket,
-        lasting,
-        confirmed,
-        doubt: None,
-        evidence: evidence.into_iter().map(Evidence::Text).collect(),
-    }
+fn link_diagnosis(class: Class, lasting: Millis, evidence: Vec<Evidence>) -> Diagnosis {
+    Diagnosis::new(class, Severity::Ticket, lasting, evidence)
+        .confirmed_if(lasting >= CONFIRMED_AFTER)
 }
 
-fn describe_reachability(from: &RegionRecord, to: &RegionName) -> String {
-    let describe =
-        |path: Option<&Path>| path.map_or("not probed".to_owned(), |path| path.reach.to_string());
-    let (control, data) = (from.report.control.get(to), from.report.data.get(to));
-    format!("{} to {to}: control {}, data {}", from.name, describe(control), describe(data))
+fn describe_reachability(from: &RegionRecord, to: &RegionName) -> Evidence {
+    let [control, data] =
+        [&from.report.control, &from.report.data].map(|it| Some(it.get(to)?.reach));
+    Evidence::Paths { from: from.name.clone(), to: to.clone(), control, data }
 }

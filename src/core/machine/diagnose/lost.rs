@@ -71,14 +71,8 @@ fn region_silent(machine: &Machine, region: &RegionName) -> Option<Diagnosis> {
         }
     }
     let confirmed = lasting > machine.limits().detection;
-    Some(Diagnosis {
-        class: Class::RegionLost { region: region.clone() },
-        severity: Severity::Page,
-        lasting,
-        confirmed,
-        doubt,
-        evidence,
-    })
+    let class = Class::RegionLost { region: region.clone() };
+    Some(Diagnosis { class, severity: Severity::Page, lasting, confirmed, doubt, evidence })
 }
 
 /// Returns why a region's observations are unreliable: its clock offset is critical, or its node was suspended and

@@ -43,39 +43,30 @@ fn worker_down(machine: &Machine, record: &RegionRecord) -> Option<Diagnosis> {
     }
     let paths = other_regions(machine, region).filter_map(|other| other.report.data.get(region));
     let lasting = paths.map(|path| path.down_for()).min().filter(|span| *span > Millis::ZERO)?;
-    Some(Diagnosis {
-        class: Class::WorkerDown { region: region.clone() },
-        severity: Severity::Ticket,
-        lasting,
-        confirmed: lasting >= CONFIRMED_AFTER,
-        doubt: None,
-        evidence: vec![
-            format!("no worker of {region} renews a session, and no other worker reaches one")
-                .into(),
-            Evidence::NodeReports { region: region.clone() },
-        ],
-    })
+    let class = Class::WorkerDown { region: region.clone() };
+    let evidence = vec![
+        Evidence::NoWorker { region: region.clone() },
+        Evidence::NodeReports { region: region.clone() },
+    ];
+    Some(
+        Diagnosis::new(class, Severity::Ticket, lasting, evidence)
+            .confirmed_if(lasting >= CONFIRMED_AFTER),
+    )
 }
 
 pub(super) fn diagnose_duplicate_workers(machine: &Machine) -> impl Iterator<Item = Diagnosis> {
     machine.sessions().values().filter_map(|refused| {
         let original = machine.session_blocking(refused)?;
         let (worker, now) = (refused.key.worker.to_string(), machine.now().log);
-        Some(Diagnosis {
-            class: Class::DuplicateWorker { worker, region: refused.region.clone() },
-            severity: Severity::Ticket,
-            lasting: now.since(refused.opened_at),
-            confirmed: machine.is_confirmed_duplicate(refused),
-            doubt: None,
-            evidence: vec![
-                format!("{} has the session", original.addresses.api).into(),
-                format!(
-                    "{} has the same certificate and was refused {} ago",
-                    refused.addresses.api,
-                    now.since(refused.renewed_at)
-                )
-                .into(),
-            ],
-        })
+        let class = Class::DuplicateWorker { worker, region: refused.region.clone() };
+        let evidence = vec![
+            Evidence::HasSession { address: original.addresses.api.clone() },
+            Evidence::Duplicate {
+                address: refused.addresses.api.clone(),
+                ago: now.since(refused.renewed_at),
+            },
+        ];
+        let found = Diagnosis::new(class, Severity::Ticket, now.since(refused.opened_at), evidence);
+        Some(found.confirmed_if(machine.is_confirmed_duplicate(refused)))
     })
 }

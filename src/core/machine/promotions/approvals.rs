@@ -160,7 +160,7 @@ impl Machine {
         regions.try_for_each(|region| self.require_role(operator, role, scope, Some(region)))
     }
 
-    pub(in crate::machine) fn approval_terms(&self, decision: &Decision) -> BoundFacts {
+    pub fn approval_terms(&self, decision: &Decision) -> BoundFacts {
         let version = self.leases.scopes.get(&decision.scope).map_or(0, |s| s.assignment_version);
         BoundFacts {
             assignment_version: version,

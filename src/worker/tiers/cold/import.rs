@@ -92,7 +92,7 @@ impl ImportJob {
     /// Returns the import that the job belongs to.
     pub(super) fn note(&self) -> Option<&ImportNote> {
         match self {
-            Self::Batch(batch) => batch.note.as_ref(),
+            Self::Batch(batch) => Some(&batch.note),
             Self::Candles(CandleBatch { note, .. }) | Self::Note(note) | Self::Revert(note) => {
                 Some(note)
             }
@@ -142,8 +142,7 @@ pub struct CandleBatch {
 #[derive(Default)]
 pub struct ImportBatch {
     pub groups: Vec<Group>,
-    /// The import's id and metadata. Rows without a note cannot be reverted.
-    pub note: Option<ImportNote>,
+    pub note: ImportNote,
     /// Whether to count the rows without storing them.
     pub is_dry_run: bool,
     pub skips_conflicts: bool,

@@ -92,7 +92,7 @@ fn build_import_job(number: u64, trades: Option<&[Trade]>) -> ImportJob {
     let (venue, symbol) = ("kraken".parse().unwrap(), trades[0].source.symbol.clone());
     let trades = trades.iter().map(writer::to_table_trade).collect();
     let groups = vec![Group { venue, symbol, synthetic_id_ranges: Vec::new(), trades }];
-    ImportJob::Batch(ImportBatch { groups, note: Some(note), ..ImportBatch::default() })
+    ImportJob::Batch(ImportBatch { groups, note, ..ImportBatch::default() })
 }
 
 /// Submits an import job to the table writer, runs the workers for `seconds`, and checks that the job succeeded.

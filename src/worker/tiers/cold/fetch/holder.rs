@@ -215,7 +215,7 @@ impl Holder {
                 }),
                 false => ImportJob::Batch(ImportBatch {
                     groups: trades.clone(),
-                    note: Some(note.clone()),
+                    note: note.clone(),
                     skips_conflicts: true,
                     ..ImportBatch::default()
                 }),

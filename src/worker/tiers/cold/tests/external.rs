@@ -158,7 +158,7 @@ async fn an_import_is_stored_only_after_its_end_and_its_candles() {
     let mut holder = Holder { site: &east, writer, token: token(1) };
     let note =
         |kind, id, phase| ImportNote { kind: Some(kind), phase: Some(phase), ..import_note(id) };
-    let open = Some(note(ImportKind::Trades, 1, ImportPhase::Open));
+    let open = note(ImportKind::Trades, 1, ImportPhase::Open);
     let trades =
         |ids| ImportJob::Batch(ImportBatch { note: open.clone(), ..batch(1, group_with_ids(ids)) });
     holder.run_job(trades(20..30)).await.unwrap();

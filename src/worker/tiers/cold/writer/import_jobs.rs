@@ -161,13 +161,13 @@ impl TableWriter {
 
     async fn import_batch(
         &mut self,
-        mut batch: ImportBatch,
+        batch: ImportBatch,
         token: Token,
     ) -> Result<JobOutput, BatchImportError> {
         let Some(writing) = &mut self.writing else { return Err(BatchImportError::NotWriter) };
         writing.is_importing = true;
         let (is_dry, note, selection) =
-            (batch.is_dry_run, batch.note.take(), selection_of(&batch.groups));
+            (batch.is_dry_run, batch.note.clone(), selection_of(&batch.groups));
         let stored_ids =
             batch.groups.iter().map(Group::source).filter_map(|it| writing.ids.get_key_value(&it));
         let stored_ids: IdsBySource =
@@ -182,8 +182,7 @@ impl TableWriter {
             Ok((store.files_during(TRADES, WallTime(u64::MAX), &times)?, store.ownership()?))
         });
         let (files, ownership) = read.await.map_err(WriterError::from)?;
-        let own =
-            note.as_ref().map(|note| ownership.ids_owned_by(Some(&note.id))).unwrap_or_default();
+        let own = ownership.ids_owned_by(Some(&note.id));
         let compare_with_table = move |folder: &Folder| {
             // If the table has no ids of these sources, it has none of their rows, so no file needs to be read.
             let files = if stored_ids.is_empty() { &[] } else { &files[..] };
@@ -198,14 +197,13 @@ impl TableWriter {
         if is_dry || trades.is_empty() {
             return Ok((Vec::new(), reply));
         }
-        let (is_tracked, import) =
-            (note.is_some(), note.map(|note| ImportNote { rows: added, ..note }));
+        let import = Some(ImportNote { rows: added, ..note });
         let stale_minutes = self.add_neighbours(&ids, stale_minutes).await?;
         let last_of = |run: &TradeRun| Some((run.source(), run.trades.iter().next_back()?));
         let lasts = trades.iter().filter_map(last_of);
         let lasts: Vec<_> = lasts.map(|(source, it)| (source, (it.id, it.at_us))).collect();
-        let stale_minutes = if is_tracked { to_id_spans(stale_minutes) } else { BTreeMap::new() };
-        let notes = VersionNotes { import, stale: stale_minutes, ..VersionNotes::default() };
+        let notes =
+            VersionNotes { import, stale: to_id_spans(stale_minutes), ..VersionNotes::default() };
         let write = move |folder: &Folder| write_runs(folder, trades);
         let built =
             self.build_version(TRADES, token, ids.clone(), notes, Vec::new(), write).await?;
@@ -213,9 +211,7 @@ impl TableWriter {
             writing.removal = None;
             writing.last_imported.extend(lasts);
             for (source, ids) in ids {
-                if is_tracked {
-                    writing.imported_ids.entry(source.clone()).or_default().insert_all(&ids);
-                }
+                writing.imported_ids.entry(source.clone()).or_default().insert_all(&ids);
                 writing.ids.entry(source).or_default().insert_all(&ids);
             }
         }
