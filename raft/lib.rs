@@ -7,7 +7,8 @@
 //! Invariants: only [`codec`] encodes bytes for disk and network. Time, disk, network and tasks come from
 //! `cryptorun-platform`. Only [`runtime`] differs between production and simulation.
 
-pub mod audit_log;
+pub mod ack_age;
+mod audit_log;
 pub mod cluster_clock;
 pub mod codec;
 pub mod decoders;

@@ -6,6 +6,7 @@
 //!
 //! `cryptorun_core` defines the meaning of commands, and the `control` crate decides when to propose them.
 
+use crate::ack_age::AckAge;
 use crate::audit_log::AuditLog;
 use crate::cluster_clock::ClusterClock;
 use crate::codec::{FrameKind, RaftCodecError, rpc};
@@ -73,6 +74,7 @@ pub(crate) struct Inner {
     /// A reading of the boot clock, and the age of the last contact with a quorum at that moment.
     pub last_quorum_contact: Mutex<Option<(BootTime, Duration)>>,
     pub quorum_lost_since: Mutex<Option<BootTime>>,
+    pub ack_age: Mutex<AckAge>,
     /// Set while this node is the leader and its pending entries have not committed for a whole lease TTL.
     pub is_stalled: AtomicBool,
     /// Set while this node must not act as the leader, even if openraft still takes it for one.
@@ -228,6 +230,7 @@ impl Node {
             cluster: settings.cluster,
             timing: settings.timing,
             clock: ClusterClock::new(platform.clock.clone()),
+            ack_age: Mutex::new(AckAge::new(platform.clock.boot())),
             platform,
             raft,
             log_time_anchor: machine.inner().log_time_anchor.subscribe(),

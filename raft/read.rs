@@ -131,8 +131,9 @@ impl Inner {
         if self.is_stalled.load(Ordering::Relaxed) {
             return Err(RaftReadError::NoQuorum);
         }
-        let option = if lease {
-            let max_ack_age = self.timing.election_max.to_duration() * 4 / 5;
+        let max_ack_age = self.timing.election_max.to_duration() * 4 / 5;
+        // openraft's own measure of the age leaves out the time that the host has slept.
+        let option = if lease && self.time_since_quorum_ack().is_some_and(|age| age < max_ack_age) {
             LinearizerOption::new(Some(max_ack_age), true)
         } else {
             ReadPolicy::ReadIndex.into()

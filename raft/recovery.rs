@@ -5,6 +5,8 @@
 //! own log. A node that starts with fewer batches than a peer remembers has been restored. The same exchange carries
 //! each node's condition, and the end of its history for [`crate::divergence`].
 //!
+//! After each restore, the node's count jumps to the next generation, so it exceeds the count of every earlier copy.
+//!
 //! Invariants:
 //!  1. After a start, a node exchanges no vote or append with a peer before it has seen the count that peer remembers.
 //!  2. A restored node neither votes nor campaigns until it has the log and the vote of a leader that a quorum
@@ -40,6 +42,9 @@ const PEER_REPORT_TTL: Duration = Duration::from_secs(10);
 /// restart does not end the recovery.
 pub(crate) const RECOVERING_SENTINEL: u64 = u64::MAX;
 
+/// The distance between two generations of a node's count. No log syncs as many batches.
+const GENERATION: u64 = 1 << 40;
+
 pub(crate) struct Recovery {
     id: u64,
     log: LogStore,
@@ -53,6 +58,10 @@ pub(crate) struct Recovery {
 
 struct State {
     phase: Phase,
+    /// What this node adds to its count of synced batches. It is stored in the place of the node's own count.
+    generation: u64,
+    /// The last such value that has reached the disk.
+    synced_generation: u64,
     /// The peers that have told this node, since it started, how many synced batches they remember for its log.
     checked_peers: BTreeSet<u64>,
     /// Each peer's number of synced batches.
@@ -103,14 +112,14 @@ impl Recovery {
         timing: Timing,
     ) -> Self {
         let mut peer_synced_batches = log.peer_batches();
-        let phase = match peer_synced_batches.remove(&id) {
-            Some(RECOVERING_SENTINEL) => Phase::Fenced,
-            _ => Phase::Normal,
+        let (phase, generation) = match peer_synced_batches.remove(&id) {
+            Some(RECOVERING_SENTINEL) => (Phase::Fenced, 0),
+            generation => (Phase::Normal, generation.unwrap_or(0)),
         };
         let (checked_peers, reports, voters) = Default::default();
         Self {
             id,
-            synced_batches_at_start: log.segments().synced_batches(),
+            synced_batches_at_start: generation + log.segments().synced_batches(),
             log,
             peers,
             divergence,
@@ -118,6 +127,8 @@ impl Recovery {
             started: Instant::now(),
             state: Mutex::new(State {
                 phase,
+                generation,
+                synced_generation: generation,
                 checked_peers,
                 peer_synced_batches,
                 reports,
@@ -229,9 +240,11 @@ impl Recovery {
     fn progress_message_for(&self, peer: u64) -> Progress {
         let (state, end) = (lock(&self.state), self.divergence.history_end());
         let is_checked = state.checked_peers.contains(&peer);
-        let is_valid = is_checked && matches!(state.phase, Phase::Normal | Phase::Recovered);
+        let is_valid = is_checked
+            && matches!(state.phase, Phase::Normal | Phase::Recovered)
+            && state.generation == state.synced_generation;
         Progress {
-            own_batches: is_valid.then(|| self.log.segments().synced_batches()),
+            own_batches: is_valid.then(|| state.generation + self.log.segments().synced_batches()),
             peer_batches: state.peer_synced_batches.get(&peer).copied().unwrap_or_default(),
             applied: end.map_or(0, |end| end.id.index),
             condition: self.own_condition(&state),
@@ -250,11 +263,12 @@ impl Recovery {
     /// Compares, once for each peer, the batch count that the peer remembers with the count at this node's start.
     fn check_batch_count(&self, peer: u64, remembered: u64) {
         let mut state = lock(&self.state);
-        if state.checked_peers.insert(peer)
-            && state.phase == Phase::Normal
-            && remembered > self.synced_batches_at_start
-            && !self.is_needed_for_a_quorum(&state)
-        {
+        if !state.checked_peers.insert(peer) || remembered <= self.synced_batches_at_start {
+            return;
+        }
+        state.generation =
+            state.generation.max((remembered / GENERATION + 1).saturating_mul(GENERATION));
+        if state.phase == Phase::Normal && !self.is_needed_for_a_quorum(&state) {
             tracing::warn!(
                 peer,
                 batches = self.synced_batches_at_start,
@@ -329,11 +343,18 @@ impl Recovery {
         }
     }
 
-    fn persist_batch_counts(&self) {
-        let own = if self.may_vote() { 0 } else { RECOVERING_SENTINEL };
-        let batches = lock(&self.state).peer_synced_batches.clone();
+    async fn persist_batch_counts(&self) {
+        let (may_vote, batches) = (self.may_vote(), lock(&self.state).peer_synced_batches.clone());
+        let (generation, synced) = {
+            let state = lock(&self.state);
+            (state.generation, state.synced_generation)
+        };
+        let own = if may_vote { generation } else { RECOVERING_SENTINEL };
         for (node, batches) in batches.into_iter().chain([(self.id, own)]) {
             self.log.set_peer_batches(node, batches);
+        }
+        if may_vote && generation != synced && self.log.segments().flush().await.is_ok() {
+            lock(&self.state).synced_generation = generation;
         }
     }
 
@@ -348,7 +369,7 @@ pub(crate) async fn run(node: Arc<Inner>) {
     let recovery = &node.recovery;
     while node.raft.metrics().borrow_watched().running_state.is_ok() {
         let phase = lock(&recovery.state).phase;
-        recovery.persist_batch_counts();
+        recovery.persist_batch_counts().await;
         let wants_floor = phase == Phase::Fenced;
         let (peers, voters) = (peers_of(&node), node.members.borrow().voters.clone());
         lock(&recovery.state).voters.clone_from(&voters);

@@ -166,9 +166,9 @@ impl Inner {
     /// Returns how long ago this node last had contact with a quorum, under the current leader or an earlier one.
     pub fn time_since_quorum_contact(&self) -> Option<Duration> {
         let now = self.platform.clock.boot();
-        let leader = self.leadership.borrow().leader;
+        let (leader, ack_age) = (self.leadership.borrow().leader, self.time_since_quorum_ack());
         let age = match leader {
-            Some(leader) if leader == self.id => self.time_since_quorum_ack(),
+            Some(leader) if leader == self.id => ack_age,
             Some(leader) => self.last_append_from(leader).map(|at| now - at),
             None => None,
         };
@@ -185,7 +185,10 @@ impl Inner {
         if now.membership_config.voter_ids().eq([self.id]) {
             return Some(Duration::ZERO);
         }
-        now.last_quorum_acked.as_ref().map(|at| at.elapsed())
+        let ack = now
+            .last_quorum_acked
+            .and_then(|at| tokio::time::Instant::now().checked_sub(at.elapsed()));
+        lock(&self.ack_age).of(ack, self.platform.clock.boot())
     }
 
     /// Returns the index of the last committed entry, if the log has later ones.

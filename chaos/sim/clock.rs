@@ -87,6 +87,11 @@ impl SimClock {
         ClockParams { at_ns, boot_ns, raw_ns, ..params }
     }
 
+    /// Makes the oscillator miss a span that has just passed, as it does while the host sleeps.
+    pub fn skip_raw(&self, span: Duration) {
+        self.params().raw_ns -= i128::try_from(span.as_nanos()).unwrap_or(0);
+    }
+
     pub fn step_wall(&self, by_ms: i64) {
         self.params().wall_offset_ms += by_ms;
     }

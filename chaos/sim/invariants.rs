@@ -68,6 +68,8 @@ pub enum Event<'a> {
     NodesMet([u64; 2]),
     /// A node whose log ends at the index `last` won an election.
     Elected { term: u64, last: u64 },
+    /// A node process started.
+    NodeStarted { node: u64 },
     /// A node became leader and may propose entries.
     BecameLeader { node: u64, term: u64 },
     /// The fault injector is about to propose a command in the controller's name.

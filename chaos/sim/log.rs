@@ -114,7 +114,7 @@ impl ReplicatedLog for SimLog {
             other => other,
         };
         let read = self.inner.read(request).await?;
-        if consistency == Consistency::Linearizable && self.is_alive() {
+        if consistency != Consistency::Stale && self.is_alive() {
             let (node, mut index) = (self.node(), 0);
             self.inner.with_machine(&mut |_, at| index = at);
             self.world.trace(format_args!("n{node} reads at {index}"));

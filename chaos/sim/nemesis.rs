@@ -18,12 +18,13 @@ use crate::network::{USER, WORKER, addresses_of};
 use crate::worker::WorkerHandle;
 use crate::world::{Theme, World};
 use cryptorun_control::log::Proposal;
+use cryptorun_control::service::ReadQuery;
 use cryptorun_core::model::command::{Command, Grant};
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::token::Token;
-use cryptorun_core::wire::{Fate, TransferRequest};
+use cryptorun_core::wire::{Consistency, Fate, TransferRequest};
 use cryptorun_platform::clock::Clock as _;
 use cryptorun_platform::disk::{CrashSurvival, DiskFault};
 use cryptorun_worker::storage::fenced_log::fence::SinkError;
@@ -41,6 +42,8 @@ enum Recovery {
     /// Starts the node or worker at this address.
     Start(u64),
     Thaw(u64),
+    /// Ends the sleep of the host at this address, which has lasted for this long.
+    Wake(u64, Duration),
     Reconnect(&'static str),
     /// Ends message loss, duplication and delay, but not link cuts.
     HealNetwork,
@@ -123,6 +126,17 @@ impl Nemesis {
                 }
             }
             Recovery::Thaw(address) => world.thaw(address),
+            Recovery::Wake(address, span) => {
+                cluster.clock(address).skip_raw(span);
+                world.thaw(address);
+                world.tally("host_slept");
+                // The first request after a sleep finds a lease that was valid before it.
+                let node = world.state().nodes.get(&address).cloned();
+                if let Some(node) = node {
+                    let query = ReadQuery { consistency: Consistency::Lease, wait_index: None };
+                    spawn(&world, async move { drop(node.api.regions(query).await) });
+                }
+            }
             Recovery::Reconnect(label) => {
                 world.trace(format_args!("mend {label}"));
                 world.reconnect(label);
@@ -175,7 +189,10 @@ impl Nemesis {
     pub async fn heal(&mut self, cluster: &mut Cluster) {
         let world = self.world.clone();
         for recovery in std::mem::take(&mut self.scheduled_recoveries).into_values() {
-            if matches!(recovery, Recovery::Thaw(_) | Recovery::RestoreSymbols(_)) {
+            if matches!(
+                recovery,
+                Recovery::Thaw(_) | Recovery::Wake(..) | Recovery::RestoreSymbols(_)
+            ) {
                 self.recover(cluster, recovery).await;
             }
         }
@@ -532,7 +549,7 @@ impl Nemesis {
         self.schedule(span, Recovery::RepairDisk(address, full));
     }
 
-    /// Freezes a process, often for about the duration of a lease.
+    /// Freezes a process or suspends its host, often for about the duration of a lease.
     fn freeze(&mut self) {
         let world = self.world.clone();
         let holder = self.holder().filter(|_| world.random_below(3) > 0);
@@ -549,7 +566,11 @@ impl Nemesis {
             return;
         }
         world.trace(format_args!("{address} stands still for {span:?}"));
-        self.schedule(span, Recovery::Thaw(address));
+        let is_asleep = span.as_millis().is_multiple_of(3);
+        self.schedule(
+            span,
+            if is_asleep { Recovery::Wake(address, span) } else { Recovery::Thaw(address) },
+        );
     }
 
     fn shift_clock(&mut self, cluster: &mut Cluster) {

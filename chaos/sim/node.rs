@@ -144,6 +144,7 @@ pub(crate) async fn start(
     let disk = mutants::wrap_disk(Arc::new(host.disk.clone()), DiskOwner::Node);
     let platform = world.platform(&host.clock, &tasks, disk);
     world.trace(format_args!("n{id} starts, life {lifetime_id}"));
+    world.emit(&Event::NodeStarted { node: id });
     world.state().lifetime_ids.insert(id, lifetime_id);
     let peers =
         Arc::new(SimPeers { address: id, lifetime_id, world: world.clone(), peer_addresses: None });

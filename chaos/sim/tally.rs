@@ -57,6 +57,8 @@ pub const FAULTS: &[(&str, &str)] = &[
     ("history_forgotten", "the venue stopped listing its older trades"),
     ("disk_wiped", "a worker's disk was replaced with an empty one"),
     ("node_disk_restored", "a node's disk was restored to an earlier state"),
+    ("node_restored_twice", "a restored node's disk was restored to another earlier state"),
+    ("host_slept", "a host slept, so that its oscillator stopped"),
     ("worker_disk_restored", "a worker's disk was restored to an earlier state"),
     ("vacancy_reported", "a scope stayed vacant, and had a request or a notice"),
     ("symbol_omitted", "a worker was configured without a symbol that the others have"),

@@ -28,6 +28,12 @@ STOP_SECONDS = 30.0
 SUPERVISED = 'exec 3<&0; (read -r _ <&3; kill 0) & exec "$@"'
 
 
+def now() -> float:
+    """Reads a clock that keeps counting while the host sleeps, which `time.monotonic` does not."""
+    # On macOS, CLOCK_MONOTONIC is that clock.
+    return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
+
+
 class Lease:
     """One grant of a lease. It never becomes valid again after it has been lost."""
 
@@ -43,7 +49,7 @@ class Lease:
             token, deadline = (None, 0.0) if self._has_ended else ask(self._address, self.scope)
         except NETWORK_ERRORS as error:
             raise LeaseLost(f"the agent of {self.scope} does not respond: {error}") from error
-        seconds = deadline - time.monotonic()
+        seconds = deadline - now()
         if token != self.token or seconds <= 0:
             raise LeaseLost(f"the lease of {self.scope} with the token {self.token} has ended")
         return seconds
@@ -126,8 +132,8 @@ def run_agent(scope: str, context: str | None) -> Iterator[tuple[str, Callable[[
 
 
 def ask(address: str, scope: str) -> tuple[int | None, float]:
-    """Returns the token that the agent holds, and the monotonic time until which it is valid."""
-    asked, address = time.monotonic(), address.removeprefix("http://").rstrip("/")
+    """Returns the token that the agent holds, and the time of `now` until which it is valid."""
+    asked, address = now(), address.removeprefix("http://").rstrip("/")
     is_socket = "/" in address or address.startswith("unix:")
     connection = http.client.HTTPConnection("localhost" if is_socket else address, timeout=ASK_SECONDS)
     try:

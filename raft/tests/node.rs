@@ -726,6 +726,30 @@ async fn restored_node_catches_up_and_counts_as_a_voter_again() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn each_restore_is_detected_even_if_its_log_is_longer_than_the_last() {
+    let (mut cluster, _, (old, first), _) = cluster_with_old_disk_image().await;
+    for number in 10..60 {
+        cluster.propose(worker(), open_session(number)).await;
+    }
+    let second = cluster.nodes[&old].1.copy();
+    second.crash(CrashSurvival::Nothing);
+    cluster.propose(worker(), open_session(9)).await;
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    for disk in [first, second.restarted()] {
+        cluster.crash(old);
+        cluster.start(old, disk).await;
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        assert_eq!(cluster.node(old).condition(), Some(NodeCondition::Restored));
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        assert_eq!(cluster.node(old).condition(), None);
+    }
+    let current = cluster.crash(old);
+    cluster.start(old, current).await;
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    assert_eq!(cluster.node(old).condition(), None, "a restart is no restore");
+}
+
+#[tokio::test(start_paused = true)]
 async fn restored_node_does_not_elect_a_leader_that_lacks_what_it_acknowledged() {
     let (mut cluster, leader, (old, image), other) = cluster_with_old_disk_image().await;
     let lagging = cluster.crash(other);

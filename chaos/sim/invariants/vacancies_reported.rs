@@ -10,7 +10,7 @@ use cryptorun_core::machine::Machine;
 use cryptorun_core::model::scope::{Scope, ScopeId};
 use cryptorun_core::types::region::Link;
 use cryptorun_core::types::time::{LogTime, Millis};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The time that leaders get to act, including elections and repeated proposals.
@@ -24,6 +24,8 @@ pub struct VacanciesReported {
     unreported: BTreeMap<ScopeId, Millis>,
     /// For each scope without a holder, how long the promotion that granted its last lease has stayed open.
     unfinished: BTreeMap<ScopeId, Millis>,
+    /// The nodes that have started during an unreported vacancy. They cannot know how long its holder has had to return.
+    restarted: BTreeSet<u64>,
 }
 
 impl VacanciesReported {
@@ -91,6 +93,14 @@ fn is_vacancy_notified(machine: &Machine, scope: &Scope) -> bool {
 
 impl Invariant for VacanciesReported {
     fn observe(&mut self, context: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
+        match event {
+            _ if self.unreported.is_empty() => self.restarted.clear(),
+            Event::NodeStarted { node } => _ = self.restarted.insert(*node),
+            Event::BecameLeader { node, .. } if self.restarted.contains(node) => {
+                self.unreported.clear()
+            }
+            _ => {}
+        }
         let Event::Applied { seen, is_first: true, .. } = event else { return Ok(()) };
         let (machine, now, at) = (seen.machine, seen.machine.now().log, context.now);
         let (log_before, at_before) =

@@ -11,9 +11,11 @@ use cryptorun_raft::MemoryStore;
 #[derive(Default)]
 pub(super) struct DiskImages {
     node: Option<NodeImage>,
+    /// A later image of the same node, which is restored after the first.
+    later: Option<NodeImage>,
     worker: Option<(u64, SimDisk)>,
-    /// Whether a node's disk has been restored. A run restores at most one, because a second restore could occur before
-    /// the first node has been repaired.
+    /// Whether a node's disk has been restored. A run restores only one node's, because a second node could be restored
+    /// before the first has been repaired.
     is_node_restored: bool,
 }
 
@@ -43,18 +45,24 @@ impl Nemesis {
     fn restore_node(&mut self, cluster: &mut Cluster) {
         let world = self.world.clone();
         let nodes = world.state().nodes.clone();
-        let Some(image) = &self.images.node else {
-            let id = *world.pick(&NODES);
-            let taken = nodes.get(&id).zip(cluster.nodes.get(&id));
-            let taken = taken.filter(|_| !self.images.is_node_restored);
-            self.images.node = taken.map(|(handle, host)| NodeImage {
+        let take = |id: u64| {
+            nodes.get(&id).zip(cluster.nodes.get(&id)).map(|(handle, host)| NodeImage {
                 id,
                 disk: after_power_cut(&host.disk),
                 store: host.store.crash_copy(),
                 batches: handle.node.synced_batches(),
-            });
+            })
+        };
+        let DiskImages { node, later, is_node_restored, .. } = &mut self.images;
+        let Some(first) = node else {
+            *node = take(*world.pick(&NODES)).filter(|_| !*is_node_restored);
             return;
         };
+        if world.seed() % 8 >= 4 && later.is_none() && !*is_node_restored {
+            *later = take(first.id);
+            return;
+        }
+        let image = later.as_ref().unwrap_or(first);
         let remembers = |peer: u64| {
             let remembered_peer_batches = cluster
                 .nodes
@@ -63,10 +71,17 @@ impl Nemesis {
             // Allow for one batch that was synced in the image but not counted yet.
             remembered_peer_batches.is_some_and(|batches| batches > image.batches + 1)
         };
-        if !NODES.into_iter().filter(|peer| *peer != image.id).all(remembers) {
+        // The later image was already out of date at the first restore.
+        if !*is_node_restored && !NODES.into_iter().filter(|peer| *peer != image.id).all(remembers)
+        {
             return;
         }
-        let Some(NodeImage { id, disk, store, .. }) = self.images.node.take() else { return };
+        let Some(NodeImage { id, disk, store, .. }) = std::mem::replace(node, later.take()) else {
+            return;
+        };
+        if *is_node_restored {
+            world.tally("node_restored_twice");
+        }
         cluster.crash_node(id, CrashSurvival::Nothing);
         let Some(host) = cluster.nodes.get_mut(&id) else { return };
         (host.disk, host.store, self.images.is_node_restored) = (disk, store, true);
