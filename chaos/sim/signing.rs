@@ -140,7 +140,8 @@ pub(crate) async fn enroll_users(world: &Arc<World>) -> bool {
     let mut is_enrolled = sign_rule(world, 1, RuleId(1), &[ADMIN]).await;
     is_enrolled &= offer_worker_keys(world).await;
     for user in APPROVERS {
-        let change = RosterChange::AddKey { user: user.into(), key: public_key(user, 0) };
+        let change =
+            RosterChange::AddKey { user: user.into(), key: public_key(user, 0), tls: None };
         let Some(id) = propose_rule(world, 1, RuleAsked::Roster(change)).await else {
             return false;
         };

@@ -39,6 +39,7 @@ spec:
             capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: identity, mountPath: /run/cryptorun, readOnly: true }
+            - { name: key, mountPath: /var/lib/cryptorun }
       containers:
         # Stands for your server, which asks the agent before each write.
         - name: signals
@@ -61,6 +62,8 @@ spec:
       volumes:
         - name: identity
           secret: { secretName: cryptorun-signals, defaultMode: 0440 }
+        - name: key
+          persistentVolumeClaim: { claimName: signals }
         - name: pages
           emptyDir: {}
 ---
@@ -72,3 +75,12 @@ spec:
   selector: { app: signals }
   ports:
     - { port: 80, targetPort: 8080 }
+---
+# The pod creates its TLS key here. The cluster accepts no other key for this service in this region.
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: signals
+spec:
+  accessModes: [ReadWriteOnce]
+  resources: { requests: { storage: 1Gi } }

@@ -4,8 +4,9 @@ kind: Deployment
 metadata:
   name: scanner
 spec:
-  # Further replicas would stand by in the same region.
   replicas: 1
+  # Pods on two machines cannot share the volume.
+  strategy: { type: Recreate }
   selector:
     matchLabels: { app: scanner }
   template:
@@ -30,6 +31,18 @@ spec:
             capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: identity, mountPath: /run/cryptorun, readOnly: true }
+            - { name: key, mountPath: /var/lib/cryptorun }
       volumes:
         - name: identity
           secret: { secretName: cryptorun-scanner, defaultMode: 0440 }
+        - name: key
+          persistentVolumeClaim: { claimName: scanner }
+---
+# The pod creates its TLS key here. The cluster accepts no other key for this service in this region.
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: scanner
+spec:
+  accessModes: [ReadWriteOnce]
+  resources: { requests: { storage: 1Gi } }

@@ -8,6 +8,7 @@ from pathlib import Path
 import yaml
 
 from ._errors import ConfigurationError
+from ._revocation import Entry, read_revoked
 
 HINT = "run `cryptorun start`, or add a user bundle with `cryptorun context add FOLDER`"
 
@@ -28,24 +29,27 @@ class Context:
         try:
             return [path.stat().st_mtime_ns for path in (self.ca, self.cert, self.key, self.crl) if path]
         except OSError as error:
-            raise ConfigurationError(f"cannot read {error.filename}: {error.strerror}") from error
+            is_new = self.ca.with_name("enrollment.pem").exists()
+            hint = f"; to create this host's key, run: cryptorun context add {self.ca.parent}" if is_new else ""
+            raise ConfigurationError(f"cannot read {error.filename}: {error.strerror}{hint}") from error
 
     def belongs_to_start(self) -> bool:
         """Returns whether the certificate is in `deploy/users/NAME` of a data folder of `cryptorun start`."""
         return any(os.path.exists(it / "start.lock") for it in self.cert.parents[3:4])
 
-    def load_tls(self) -> ssl.SSLContext:
+    def load_tls(self) -> tuple[ssl.SSLContext, set[Entry]]:
+        """Returns the TLS settings and the revoked certificates."""
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         tls.minimum_version = ssl.TLSVersion.TLSv1_3
         try:
             tls.load_verify_locations(self.ca)
             tls.load_cert_chain(self.cert, self.key)
-            if self.crl and self.crl.read_bytes().strip():
+            lists = self.crl.read_text(errors="replace") if self.crl else ""
+            if lists.strip():
                 tls.load_verify_locations(self.crl)
-                tls.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
         except OSError as error:
             raise ConfigurationError(f"cannot load {self.cert} with its key and CA: {error}") from error
-        return tls
+        return tls, read_revoked(lists)
 
 
 def resolve(name: str | os.PathLike[str] | None) -> Context:

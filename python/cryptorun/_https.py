@@ -11,6 +11,7 @@ from urllib.parse import urlencode
 
 from ._context import Context
 from ._errors import Refused
+from ._revocation import check_chain
 
 Query = Mapping[str, object]
 NETWORK_ERRORS = (OSError, http.client.HTTPException)
@@ -23,7 +24,7 @@ class Https:
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self._modified, self._tls = context.modified(), context.load_tls()
+        self._modified, (self._tls, self._revoked) = context.modified(), context.load_tls()
         self._idle: dict[tuple[int, str], list[http.client.HTTPSConnection]] = {}
         self._lock = threading.Lock()
 
@@ -88,10 +89,15 @@ class Https:
 
     def _connect(self, address: str) -> http.client.HTTPSConnection:
         if (modified := self._context.modified()) != self._modified:
-            self._modified, self._tls = modified, self._context.load_tls()
+            self._modified, (self._tls, self._revoked) = modified, self._context.load_tls()
         host = address.removeprefix("https://").rstrip("/")
         connection = http.client.HTTPSConnection(host, context=self._tls, timeout=CONNECT_SECONDS)
         connection.connect()
+        try:
+            check_chain(connection.sock, self._revoked)
+        except OSError:
+            connection.close()
+            raise
         return connection
 
 

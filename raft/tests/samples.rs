@@ -46,9 +46,9 @@ use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
 use cryptorun_core::model::statement::{
     LostSignatures, ProposalId, Purpose, RequestStatement, SignedStatement, Statement, action,
 };
+use cryptorun_core::model::tls_key::{RecordedCertificate, SeenCertificate};
 use cryptorun_core::model::trade_comparison::ComparedTrades;
 use cryptorun_core::model::universe::{Universe, UniverseChange, UniverseExit, UniverseSpan};
-use cryptorun_core::model::user_certificate::{RecordedCertificate, UserCertificate};
 use cryptorun_core::model::users::{Actor, Grant as RoleGrant, OperatorId, Person, Role};
 use cryptorun_core::model::worker_key::{TlsKeyProof, WorkerKey};
 use cryptorun_core::types::clock_offset::Offset;
@@ -358,13 +358,19 @@ pub fn signed_changes() -> Vec<(&'static str, Command)> {
     let of_roster = [
         ("RosterStart", RosterChange::Start { keys: [(ana(), key())].into() }),
         ("RosterFound", RosterChange::Found { user: ana(), key: key() }),
-        ("RosterAddKey", RosterChange::AddKey { user: ana(), key: key() }),
+        ("RosterAddKey", RosterChange::AddKey { user: ana(), key: key(), tls: None }),
         ("RosterRemoveKey", RosterChange::RemoveKey { user: ana(), key: key() }),
         ("RosterSuspend", RosterChange::Suspend { user: ben() }),
         ("RosterReinstate", RosterChange::Reinstate { user: ben() }),
         (
             "RosterRecover",
-            RosterChange::Recover { lost: ben(), user: ana(), key: key(), unsigned: true },
+            RosterChange::Recover {
+                lost: ben(),
+                user: ana(),
+                key: key(),
+                unsigned: true,
+                tls: None,
+            },
         ),
         ("RosterSettings", RosterChange::Settings { was: RosterSettings::default(), becomes }),
         ("RosterComplete", RosterChange::Complete),
@@ -432,7 +438,7 @@ fn invite() -> Invite {
 }
 
 fn join() -> Join {
-    Join { key: key(), certificate_request: "a request".to_owned() }
+    Join { key: key(), certificate_request: "a request".to_owned(), tls: None }
 }
 
 fn revoked() -> BTreeSet<RevokedCertificate> {
@@ -491,6 +497,7 @@ fn signing_and_market_records() -> [Record; 11] {
         }),
         Record::Drill(drill()),
         Record::WorkerKeys(vec![WorkerKey {
+            is_new: false,
             worker: WORKER.to_owned(),
             key: key(),
             proofs: vec![tls_key_proof()],
@@ -504,6 +511,7 @@ fn signing_and_market_records() -> [Record; 11] {
             at: Stamp::default(),
         }]),
         Record::UserCertificates(vec![RecordedCertificate {
+            standing: Default::default(),
             certificate: user_certificate(),
             recorded: Stamp::default(),
         }]),
@@ -516,8 +524,9 @@ fn tls_key_proof() -> TlsKeyProof {
     TlsKeyProof::new(&private_key(), WORKER, Hash::ZERO)
 }
 
-fn user_certificate() -> UserCertificate {
-    UserCertificate {
+fn user_certificate() -> SeenCertificate {
+    SeenCertificate {
+        tls: None,
         user: "ben".into(),
         seen_at: WallTime(1),
         renew_from: WallTime(2),
@@ -607,6 +616,7 @@ fn restore_begin() -> Begin {
             version: 1,
             incarnation: 0,
             awaits_roster: false,
+            awaits_new_keys: false,
             config: config(),
         },
         clock: Clock { now: stamp_at(1234), next_promotion: 9, next_review: 4 },

@@ -112,8 +112,8 @@ impl<'a> BackupCommand<'a> {
             let hint = "run this as the worker's user, for example with sudo -u";
             return Err(Failure::usage_hint(problem, hint));
         }
-        let tls =
-            TlsStore::load(settings.tls.clone()).map_err(|it| Failure::usage(error_chain(&it)))?;
+        let tls = TlsStore::enroll_and_load(settings.tls.clone())
+            .map_err(|it| Failure::usage(error_chain(&it)))?;
         let platform = Platform::real(settings.data.clone());
         let (known, region) = (KnownAssignment::load(&*platform.disk), &settings.region);
         if access == BackupAccess::Create

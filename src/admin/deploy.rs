@@ -1,6 +1,7 @@
 //! `cryptorun deploy`: turns one deployment file into a bundle for each host and each user.
 //!
-//! It only writes files; scp, Ansible or Helm installs them. The CA key stays in the output folder.
+//! It only writes files; scp, Ansible or Helm installs them. The CA key stays in the output folder, and the
+//! keys of hosts and of other users never enter it.
 
 mod alertmanager;
 mod bundles;
@@ -13,9 +14,10 @@ mod state;
 
 use crate::process::{EXIT_CANNOT_START, EXIT_USAGE, fail};
 use bundles::Bundles;
-pub(crate) use bundles::{Identity, NO_REGION};
+pub(crate) use bundles::Identity;
 use certificates::IssueOptions;
 use clap::{Args, Subcommand};
+pub(crate) use cryptorun_core::model::tls_key::NO_REGION;
 use cryptorun_platform::disk::private;
 use cryptorun_platform::identity::IdentityClass;
 use cryptorun_platform::pki::{self, PkiError};

@@ -6,16 +6,16 @@ use crate::process::{EXIT_CANNOT_START, fail};
 use clap::{Args, Subcommand};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::identity::SpiffeId;
-use cryptorun_platform::pki::{self, Authority, CA_LIFETIME, CRL_LIFETIME, PkiError, Validity};
-use cryptorun_platform::tls::{TlsFiles, TlsStore, error_chain};
+use cryptorun_platform::pki::{self, Authority, IssuedCertificate, LIFETIME, PkiError, Validity};
+use cryptorun_platform::tls::{TlsError, TlsFiles, TlsStore, error_chain};
 use cryptorun_view::exit::Exit;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
 const DAY_SECONDS: u64 = 86_400;
-const CA_DAYS: u64 = CA_LIFETIME.as_secs() / DAY_SECONDS;
-const DAYS_MAX: u64 = 36_500;
+const DAYS_MAX: u64 = LIFETIME.as_secs() / DAY_SECONDS;
 
 #[derive(Clone, Debug, Args)]
 pub struct PkiArgs {
@@ -47,7 +47,7 @@ enum PkiVerb {
         #[arg(long)]
         cluster: String,
         /// Lifetime of the CA in days
-        #[arg(long, default_value_t = CA_DAYS, value_parser = clap::value_parser!(u64).range(1..=DAYS_MAX))]
+        #[arg(long, default_value_t = DAYS_MAX, value_parser = clap::value_parser!(u64).range(1..=DAYS_MAX))]
         days: u64,
     },
     /// Issue a key and a certificate
@@ -62,6 +62,13 @@ enum PkiVerb {
         hosts: HostNames,
         #[command(flatten)]
         lifetime: Lifetime,
+    },
+    /// Create a key and a certificate from a bundle's enrollment, unless they exist
+    Enroll {
+        /// File enrollment.pem of the bundle
+        enrollment: PathBuf,
+        /// Folder for cert.pem and key.pem
+        folder: PathBuf,
     },
     /// Create a key and a signing request, so that the key never leaves this machine
     Request {
@@ -78,7 +85,7 @@ enum PkiVerb {
         authority: PathBuf,
         /// Expected identity
         id: SpiffeId,
-        /// Signing request
+        /// Signing request, or an earlier certificate whose key to keep
         request: PathBuf,
         /// File for the certificate, which must not exist yet
         cert: PathBuf,
@@ -89,7 +96,7 @@ enum PkiVerb {
     Revoke {
         /// Folder of the CA
         authority: PathBuf,
-        /// Certificate to revoke
+        /// Certificate or enrollment to revoke
         cert: PathBuf,
     },
     /// Check that a certificate, its key and its CA match, and print its identity
@@ -109,7 +116,7 @@ struct HostNames {
 #[derive(Clone, Debug, Args)]
 struct Lifetime {
     /// Lifetime of the certificate in days
-    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=DAYS_MAX))]
+    #[arg(long, default_value_t = DAYS_MAX, value_parser = clap::value_parser!(u64).range(1..=DAYS_MAX))]
     days: u64,
 }
 
@@ -123,6 +130,9 @@ pub fn run(args: &PkiArgs) -> ExitCode {
         }
         PkiVerb::Issue { authority, id, folder, hosts, lifetime } => {
             issue(authority, id, folder, hosts, lifetime)
+        }
+        PkiVerb::Enroll { enrollment, folder } => {
+            pki::enroll(enrollment, &folder.join("cert.pem"), &folder.join("key.pem"))
         }
         PkiVerb::Request { id, folder, hosts } => request(id, folder, hosts),
         PkiVerb::Sign { authority, id, request, cert, lifetime } => {
@@ -155,7 +165,7 @@ fn renew_ca(folder: &Path, days: Option<u64>) -> Result<(), PkiError> {
         authority.extend(folder, Validity::from_now(in_days(days)))?;
         say!("extended {}; copy it to every host and user", folder.join("ca.pem").display());
     }
-    authority.update_crl(folder, &[], CRL_LIFETIME)?;
+    authority.update_crl(folder, &[], LIFETIME)?;
     say!("renewed {}; copy it to every host", folder.join("crl.pem").display());
     Ok(())
 }
@@ -191,7 +201,17 @@ fn sign(
     let request_pem = std::fs::read(request)
         .map_err(|source| PkiError::File { path: request.to_owned(), source })?;
     let validity = Validity::from_now(in_days(lifetime.days));
-    let signed = Authority::load(authority)?.sign(&request_pem, id, validity)?;
+    let ca = Authority::load(authority)?;
+    let signed = match IssuedCertificate::read(request).ok().filter(|it| it.id.as_ref() == Some(id))
+    {
+        Some(earlier) => ca.renew(
+            &earlier,
+            id,
+            &earlier.hosts.iter().map(String::as_str).collect::<Vec<_>>(),
+            validity,
+        )?,
+        None => ca.sign(&request_pem, id, validity)?,
+    };
     pki::write_new(Path::new(""), &[(cert, &signed, 0o644)])?;
     record(authority, id, &signed);
     say!("{id} in {}, valid until {}", cert.display(), wall_time(validity.to_unix_s));
@@ -213,7 +233,7 @@ fn revoke(folder: &Path, cert: &Path) -> Result<(), PkiError> {
 }
 
 fn check(folder: &Path) -> ExitCode {
-    match TlsStore::load(TlsFiles::in_folder(folder)) {
+    match load_on_trial(TlsFiles::in_folder(folder)) {
         Ok(store) => {
             say!("{} until {}", store.id(), wall_time(store.not_after()));
             store.expiry_warnings().iter().for_each(|warning| eprintln!("warning: the {warning}"));
@@ -221,6 +241,21 @@ fn check(folder: &Path) -> ExitCode {
         }
         Err(error) => fail(&error, Exit::CheckFailed.code()),
     }
+}
+
+/// Loads credentials for a check. If they would be created from an enrollment, it uses a key that it then discards.
+pub(crate) fn load_on_trial(files: TlsFiles) -> Result<Arc<TlsStore>, TlsError> {
+    let Some(enrollment) = files.enrollment().filter(|_| !files.cert.exists()) else {
+        return TlsStore::load(files);
+    };
+    let failed = |error: &dyn std::error::Error| TlsError::Enrollment(error_chain(error));
+    let folder = tempfile::tempdir().map_err(|it| failed(&it))?;
+    let TlsFiles { cert, key, .. } = TlsFiles::in_folder(folder.path());
+    pki::enroll(&enrollment, &cert, &key).map_err(|it| failed(&it))?;
+    TlsStore::load(TlsFiles { cert, key, ..files }).map_err(|error| match error {
+        TlsError::NotValid { why, .. } => TlsError::NotValid { cert: enrollment, why },
+        other => other,
+    })
 }
 
 fn in_days(days: u64) -> Duration {

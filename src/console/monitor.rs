@@ -208,7 +208,7 @@ async fn read_snapshot(
     let (regions, sessions, me, promotions): (_, _, WhoAmI, _) = tokio::try_join!(
         client.get("/v1/regions?consistency=stale"),
         client.get("/v1/sessions?consistency=stale"),
-        client.get("/v1/whoami"),
+        client.get("/v1/whoami?consistency=stale"),
         try_join_all(promotions),
     )?;
     let rules = me

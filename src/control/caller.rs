@@ -9,6 +9,7 @@ use cryptorun_core::model::enrollment::GUEST_PREFIX;
 use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::model::session::worker_name;
+use cryptorun_core::model::tls_key::TlsKey;
 use cryptorun_core::model::users::{Actor, OperatorId, Person, Role};
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
@@ -113,6 +114,21 @@ impl Caller {
             true => Ok(()),
             false => Err(RequestFailure::forbidden(Refusal::UnlistedWorker { worker })),
         }
+    }
+
+    /// Returns the caller's name and TLS key, if it is a user or service to which the roster binds other keys.
+    pub fn refused_key(&self, machine: &Machine) -> Option<(OperatorId, TlsKey)> {
+        let key = TlsKey { region: self.spiffe.region.as_str().into(), key: self.tls_key };
+        self.spiffe.user().filter(|user| !machine.admits_key(user, &key)).map(|user| (user, key))
+    }
+
+    /// Refuses a user or service that has connected with another key than its own.
+    ///
+    /// # Errors
+    /// The status is 403.
+    pub fn require_own_key(&self, machine: &Machine) -> ApiResult<()> {
+        self.refused_key(machine)
+            .map_or(Ok(()), |(user, key)| Err(RequestFailure::forbidden(key.refusal(&user))))
     }
 
     /// Returns the caller's entry in the user table, or `None` while the caller is suspended.

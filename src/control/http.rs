@@ -89,6 +89,7 @@ async fn guard_health(State(web): State<HttpState>, request: Request, next: Next
         let caller = Caller::of(peer)?;
         web.service.read_machine(|machine, _| {
             caller.require_admitted(machine)?;
+            caller.require_own_key(machine)?;
             match machine.cluster() {
                 Some(_) => check(
                     &caller.actor,

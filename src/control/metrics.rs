@@ -121,8 +121,7 @@ fn export_roster(machine: &Machine, metrics: &Metrics) {
     let missing = roster.map_or(0, |it| it.approvers_missing());
     metrics.roster_approvers_missing.set([], f64::from(missing));
     metrics.roster_recoveries_pending.set([], machine.pending_recoveries().count() as f64);
-    let is_due =
-        machine.approver_certificates().any(|it| machine.now().wall >= it.certificate.renew_from);
+    let is_due = machine.due_approver_certificates(machine.now().wall).next().is_some();
     metrics.credential_renewal_due.set(["approver_certificate"], f64::from(u8::from(is_due)));
 }
 

@@ -64,18 +64,19 @@ impl AddressBook {
         Arc::new(Self { peers, own_node_id, routes, candidates: Mutex::default() })
     }
 
+    /// Sets the peers' addresses. A node must do so before it serves, because it refuses peers without an address.
+    pub fn follow_once(&self, node: &Node) {
+        let members = node.watch_members().borrow().clone();
+        self.update_peers(&members, &configured_addresses(node));
+    }
+
     /// Updates the peers' addresses whenever the Raft membership or the cluster configuration changes, until the node
     /// stops.
     pub async fn follow(self: Arc<Self>, node: Arc<Node>) {
         let (mut members, mut changes) = (node.watch_members(), ReplicatedLog::last_change(&*node));
         let mut settled = None;
         loop {
-            let configured = read_machine(&*node, |machine, _| {
-                let regions =
-                    machine.cluster().into_iter().flat_map(|it| it.config.regions.values());
-                regions.map(|region| (region.node, region.raft.clone())).collect()
-            });
-            let now = (members.borrow_and_update().clone(), configured);
+            let now = (members.borrow_and_update().clone(), configured_addresses(&node));
             if settled.as_ref() != Some(&now) {
                 self.update_peers(&now.0, &now.1);
                 settled = Some(now);
@@ -119,6 +120,13 @@ impl AddressBook {
             }
         }
     }
+}
+
+fn configured_addresses(node: &Node) -> BTreeMap<u64, String> {
+    read_machine(node, |machine, _| {
+        let regions = machine.cluster().into_iter().flat_map(|it| it.config.regions.values());
+        regions.map(|region| (region.node, region.raft.clone())).collect()
+    })
 }
 
 impl PeerDirectory for AddressBook {

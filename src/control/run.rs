@@ -6,14 +6,14 @@ use crate::history::{ReportHistory, recorder};
 use crate::http::{self, Limiter, health};
 use crate::peer_directory::{AddressBook, PeerRoutes};
 use crate::peer_server::NodeRequestHandler;
-use crate::service::{PeerAddress, Service, ServiceDeps, access_denials, expiries};
+use crate::service::{PeerAddress, Service, ServiceDeps, access_denials, certificates, expiries};
 use crate::settings::{NodeSettings, PeerSettings};
 use crate::watch::LeaseWatch;
 use crate::{clock_sync, controller, detector, metrics, notifier, revocations, upkeep};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Timing;
 use cryptorun_platform::disk::DiskLock;
-use cryptorun_platform::framed::{self, FramedPeers, serve_framed};
+use cryptorun_platform::framed::{self, CalledBack, FramedPeers, serve_framed};
 use cryptorun_platform::https::HttpsClient;
 use cryptorun_platform::identity::IdentityClass;
 use cryptorun_platform::listener::{
@@ -58,7 +58,7 @@ pub enum NodeStartError {
 #[boxed]
 pub async fn run(settings: NodeSettings, shutdown: Shutdown) -> Result<(), NodeStartError> {
     let platform = Platform::real(settings.data.clone());
-    let tls = TlsStore::load(settings.tls.clone())?;
+    let tls = TlsStore::enroll_and_load(settings.tls.clone())?;
     let id = tls.id();
     let own = node_number(&id.id) == Some(settings.node);
     if id.class != IdentityClass::Node || !own || id.region != settings.region.as_str() {
@@ -93,7 +93,8 @@ pub async fn run(settings: NodeSettings, shutdown: Shutdown) -> Result<(), NodeS
         settings.node,
         PeerRoutes { configured_nodes: known_members.clone(), relay_only_regions },
     );
-    let node = open(&settings, &platform, &id.cluster, known_members, peers).await?;
+    let node = open(&settings, &platform, &id.cluster, known_members, peers.clone()).await?;
+    book.follow_once(&node);
     platform.spawn.spawn("peer directory", Box::pin(book.clone().follow(node.clone())));
     let history = ReportHistory::open(platform.disk.clone(), settings.history_bytes_max)
         .map_err(|source| NodeStartError::Data { path: settings.data.join("history"), source })?;
@@ -117,7 +118,8 @@ pub async fn run(settings: NodeSettings, shutdown: Shutdown) -> Result<(), NodeS
         metrics,
         notification_sender: Arc::new(notification_sender),
     });
-    serve(&service, &node, &tls, (api_port, raft_port, health_port), &settings, shutdown).await
+    serve(&service, &node, (&tls, peers), (api_port, raft_port, health_port), &settings, shutdown)
+        .await
 }
 
 impl NodeStartError {
@@ -185,7 +187,7 @@ async fn open(
 async fn serve(
     service: &Service,
     node: &Node,
-    tls: &Arc<TlsStore>,
+    (tls, peers): (&Arc<TlsStore>, Arc<FramedPeers>),
     (api_port, raft_port, health_port): (MtlsListener, MtlsListener, PlainListener),
     settings: &NodeSettings,
     shutdown: Shutdown,
@@ -202,12 +204,14 @@ async fn serve(
     let dispatcher = http::dispatcher(service.clone(), limiter, stop.clone());
 
     let logins = tls.refusals().logins();
-    let peers = serve_framed(raft_port, node.service(), stop.clone());
+    let members = Arc::new(CalledBack { peers, handler: node.service() });
+    let peers = serve_framed(raft_port, members, stop.clone());
     let set_clock = settings.set_clock.clone();
     let workers = HttpsClient::new(tls, Expect::workers(&tls.id().cluster));
     let recorder = recorder::record(log.clone(), platform.clone(), history.clone());
     let tasks = [
         spawn.spawn("expiries", Box::pin(expiries::poll(service.clone(), workers))),
+        spawn.spawn("certificates", Box::pin(certificates::record_continuously(service.clone()))),
         spawn.spawn("peers", Box::pin(peers)),
         spawn.spawn("health", Box::pin(serve_http(health_port, plain, stop.clone()))),
         spawn.spawn("credentials", Box::pin(tls.clone().watch(stop.clone()))),

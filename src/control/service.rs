@@ -7,6 +7,7 @@
 pub mod access_denials;
 mod audit;
 mod backup;
+pub(crate) mod certificates;
 mod certs;
 mod cluster;
 mod drains;

@@ -146,6 +146,9 @@ pub struct WhoAmI {
     /// The node's clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wall: Option<WallTime>,
+    /// The age of the node's own state, if no quorum has confirmed this response.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub local_age: Option<Millis>,
 }
 
 /// An error in RFC 9457 format.

@@ -17,12 +17,14 @@
 
 use std::time::Duration;
 
+pub use callback::CalledBack;
 pub use peers::{FramedPeers, PeerStatus, PeerTarget};
 pub use server::serve_framed;
 
 #[cfg(doc)]
 use crate::net::{PeerHandler, Peers};
 
+mod callback;
 mod compression;
 mod mux;
 mod peers;

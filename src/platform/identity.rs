@@ -7,6 +7,7 @@
 //! The fields are public. External text becomes an identity only through `FromStr`, which validates it, and `pki`
 //! validates again before signing.
 
+use cryptorun_core::model::users::OperatorId;
 use std::fmt;
 use std::str::FromStr;
 
@@ -80,6 +81,15 @@ pub enum IdentityError {
 }
 
 impl SpiffeId {
+    /// Returns the name in the cluster's user table, or `None` for a node or a worker.
+    pub fn user(&self) -> Option<OperatorId> {
+        match self.class {
+            IdentityClass::Person => Some(OperatorId(self.id.clone())),
+            IdentityClass::Service => Some(OperatorId(format!("service:{}", self.id))),
+            IdentityClass::Node | IdentityClass::Worker => None,
+        }
+    }
+
     pub fn new(
         trust_domain: &str,
         cluster: &str,

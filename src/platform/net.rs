@@ -9,6 +9,8 @@
 //! This layer does not retry, because only the caller knows whether a call is idempotent. It does not interpret `kind`
 //! or `body`.
 
+use cryptorun_core::model::tls_key::TlsKey;
+use cryptorun_core::model::users::OperatorId;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,6 +35,14 @@ pub struct Peer {
 }
 
 impl Peer {
+    /// Returns the name and the TLS key of a user or service.
+    pub fn user_key(&self) -> Option<(OperatorId, TlsKey)> {
+        Some((
+            self.id.user()?,
+            TlsKey { region: self.id.region.as_str().into(), key: self.tls_key },
+        ))
+    }
+
     /// Creates a peer without a certificate, for tests and simulations.
     pub fn named(addr: SocketAddr, id: SpiffeId) -> Self {
         Self { addr, id: Arc::new(id), serial: None, tls_key: Hash::ZERO }

@@ -3,8 +3,10 @@
 //! It issues, signs, renews and revokes certificates. Any other CA works as well if its certificates carry the same
 //! URI name. Keys are readable by their owner only, and a key file is never overwritten.
 
+mod enrollment;
 mod renewal;
 
+pub use enrollment::{Enrollment, enroll};
 pub use renewal::{IssuedCertificate, request_with_key};
 
 use std::io::{self, Write as _};
@@ -28,10 +30,9 @@ use crate::text::{self, InvalidBytes};
 
 /// Certificates are backdated by this much, because the verifier's clock may be behind ours.
 const BACKDATE_MARGIN: Duration = Duration::from_secs(300);
-/// The default lifetime of a CA.
-pub const CA_LIFETIME: Duration = Duration::from_secs(3_650 * 86_400);
-/// The default time until a revocation list's next update. cryptorun warns about an older list but still uses it.
-pub const CRL_LIFETIME: Duration = Duration::from_secs(365 * 86_400);
+/// The default lifetime of a CA, of its certificates and of its revocation list. The roster and revocation end an
+/// identity's access, so an expiry would only stop a cluster that no one tends.
+pub const LIFETIME: Duration = Duration::from_secs(36_500 * 86_400);
 /// Length of a serial number. RFC 5280 allows 20 octets, and 16 random ones make collisions negligible.
 const SERIAL_BYTES: usize = 16;
 
@@ -124,7 +125,7 @@ pub struct Authority {
 
 impl Authority {
     pub fn new(trust_domain: &str, cluster: &str) -> Result<Self, PkiError> {
-        Self::with_lifetime(trust_domain, cluster, CA_LIFETIME)
+        Self::with_lifetime(trust_domain, cluster, LIFETIME)
     }
 
     /// Creates a CA with the given lifetime.
@@ -200,7 +201,7 @@ impl Authority {
     /// Writes `ca.pem`, `ca.key` and an empty `crl.pem` to `folder`. Creates the folder if needed, and fails if any
     /// file exists.
     pub fn write(&self, folder: &Path) -> Result<(), PkiError> {
-        let nothing = self.revoke(&[], Validity::from_now(CRL_LIFETIME))?;
+        let nothing = self.revoke(&[], Validity::from_now(LIFETIME))?;
         let key = ("ca.key", self.key_pem.as_str(), 0o600);
         let cert = ("ca.pem", self.cert_pem.as_str(), 0o644);
         write_new(folder, &[key, cert, ("crl.pem", &nothing, 0o644)])
@@ -210,7 +211,7 @@ impl Authority {
     /// of revoked certificates.
     pub fn add_to_crl(&self, folder: &Path, cert: &Path) -> Result<usize, PkiError> {
         let serials = self.with_public_key(folder, |own| read_issued_serials(cert, own))?;
-        self.update_crl(folder, &serials, CRL_LIFETIME)
+        self.update_crl(folder, &serials, LIFETIME)
     }
 
     /// Adds these serial numbers to the folder's `crl.pem` and signs it again. Returns the total number of revoked
@@ -413,7 +414,8 @@ fn authority_params(name: &str, trust_domain: &str, cluster: &str) -> Certificat
     // `Authority::load` reads the trust domain and cluster from these fields.
     params.distinguished_name.push(DnType::OrganizationName, trust_domain);
     params.distinguished_name.push(DnType::OrganizationalUnitName, cluster);
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    // The one level below it is for enrollments.
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params
 }
@@ -432,8 +434,7 @@ fn generate_serial() -> Result<Vec<u8>, PkiError> {
     Ok(bytes.to_vec())
 }
 
-/// Returns the serial numbers of those non-CA certificates in the file that were signed by the CA whose public key is
-/// `own`.
+/// Returns the serial numbers of the certificates in the file that the CA with the public key `own` has issued to others.
 fn read_issued_serials(
     path: &Path,
     own: &SubjectPublicKeyInfo<'_>,
@@ -442,7 +443,7 @@ fn read_issued_serials(
     let serials: Vec<_> = held
         .iter()
         .filter_map(|der| X509Certificate::from_der(der).ok())
-        .filter(|(_, cert)| !cert.is_ca() && cert.verify_signature(Some(own)).is_ok())
+        .filter(|(_, cert)| cert.public_key() != own && cert.verify_signature(Some(own)).is_ok())
         .map(|(_, cert)| cert.raw_serial().to_vec())
         .collect();
     if serials.is_empty() {
@@ -474,6 +475,12 @@ fn read_revoked_serials(
         serials.extend(list.iter_revoked_certificates().map(|one| one.raw_serial().to_vec()));
     }
     Ok(serials)
+}
+
+fn read_key(path: &Path) -> Result<KeyPair, PkiError> {
+    let keys = PemBlocks::read(path)?.keys;
+    let missing = PemError::Empty { path: path.to_owned(), what: "private key" };
+    Ok(KeyPair::try_from(keys.first().ok_or(missing)?)?)
 }
 
 fn file_error(path: &Path) -> impl FnOnce(io::Error) -> PkiError {

@@ -63,6 +63,9 @@ const FILE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval between repeated warnings about the same upcoming expiry.
 const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(6 * 60 * 60);
 
+/// The name of the file with an enrollment's key, followed by its certificate.
+pub const ENROLLMENT_FILE: &str = "enrollment.pem";
+
 /// Paths of this process's credential files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
@@ -86,6 +89,19 @@ impl TlsFiles {
             crl: crl.exists().then_some(crl),
         }
     }
+
+    /// Returns the enrollment beside the certificate's path or, for a read-only mount, beside the CA's.
+    pub fn enrollment(&self) -> Option<PathBuf> {
+        [&self.cert, &self.ca]
+            .map(|it| it.with_file_name(ENROLLMENT_FILE))
+            .into_iter()
+            .find(|it| it.exists())
+    }
+}
+
+/// Returns the hash of the key with which a server has answered.
+pub(crate) fn server_key(stream: &TlsIo) -> Option<Hash> {
+    stream.get_ref().1.peer_certificates()?.first().map(verify::key_hash)
 }
 
 /// Application protocol of a connection. It is negotiated through ALPN, so a client that dials the wrong port fails
@@ -123,6 +139,8 @@ impl Protocol {
 /// This process's TLS credentials, which can be reloaded at runtime.
 pub struct TlsStore {
     files: TlsFiles,
+    /// Runs before each reload.
+    prepare: fn(&TlsFiles) -> Result<(), TlsError>,
     current: ArcSwap<LoadedCredentials>,
     generation: watch::Sender<u64>,
     /// The hash of this process's public key.
@@ -141,10 +159,29 @@ struct LoadAttempt {
 
 impl TlsStore {
     pub fn load(files: TlsFiles) -> Result<Arc<TlsStore>, TlsError> {
+        Self::prepare_and_load(files, |_| Ok(()))
+    }
+
+    /// Like [`Self::load`], but first creates the key and the certificate if the files have an enrollment.
+    #[cfg(feature = "server")]
+    pub fn enroll_and_load(files: TlsFiles) -> Result<Arc<TlsStore>, TlsError> {
+        Self::prepare_and_load(files, |files| {
+            let enrolled =
+                files.enrollment().map(|it| crate::pki::enroll(&it, &files.cert, &files.key));
+            enrolled.unwrap_or(Ok(())).map_err(|error| TlsError::Enrollment(error_chain(&error)))
+        })
+    }
+
+    fn prepare_and_load(
+        files: TlsFiles,
+        prepare: fn(&TlsFiles) -> Result<(), TlsError>,
+    ) -> Result<Arc<TlsStore>, TlsError> {
+        prepare(&files)?;
         let fingerprint = Fingerprint::of(&files);
         let material = LoadedCredentials::load(&files)?;
         Ok(Arc::new(TlsStore {
             files,
+            prepare,
             own_key: watch::Sender::new(material.leaf().map_or(Hash::ZERO, verify::key_hash)),
             current: ArcSwap::from_pointee(material),
             generation: watch::Sender::new(0),
@@ -215,6 +252,11 @@ impl TlsStore {
         self.own_key.subscribe()
     }
 
+    /// Returns whether this process's key was created from an enrollment, and so has never left its host.
+    pub fn is_enrolled(&self) -> bool {
+        self.current.load().certified_key.cert.get(1).is_some_and(|it| spiffe_of(it).is_ok())
+    }
+
     /// Returns a secret that follows from this process's private key, and does not reveal it.
     pub fn key_secret(&self) -> [u8; 32] {
         self.current.load().key_secret
@@ -273,7 +315,8 @@ impl TlsStore {
 
     fn load_and_swap(&self, attempt: &mut LoadAttempt) -> Result<(), TlsError> {
         let current = self.current.load();
-        let loaded = LoadedCredentials::load(&self.files)
+        let loaded = (self.prepare)(&self.files)
+            .and_then(|()| LoadedCredentials::load(&self.files))
             .and_then(|new| new.ensure_same_identity(&current))
             .and_then(|new| new.keep_revocations(&current));
         match loaded {

@@ -40,7 +40,7 @@ pub fn credentials(args: &ClientArgs) -> Result<(Vec<String>, Arc<TlsStore>), Fa
         key: required_path(&args.key, "CRYPTORUN_KEY", "--key")?,
         crl: args.crl.clone().filter(|path| !path.as_os_str().is_empty()),
     };
-    let tls = TlsStore::load(files).map_err(|e| {
+    let tls = TlsStore::enroll_and_load(files).map_err(|e| {
         let cause = e.source().map(|cause| format!(": {cause}")).unwrap_or_default();
         let is_invalid = matches!(e, TlsError::NotValid { .. });
         Failure::usage_hint(

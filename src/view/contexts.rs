@@ -7,7 +7,9 @@
 use crate::args::ClientArgs;
 use crate::failure::{Failure, settings_failure};
 use cryptorun_platform::disk::private;
+use cryptorun_platform::pki;
 use cryptorun_platform::settings::Reader;
+use cryptorun_platform::tls::{TlsFiles, error_chain};
 use serde::Serialize;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -32,13 +34,18 @@ pub struct ContextFile {
     pub signing_key: Option<PathBuf>,
 }
 
-/// Adds the context of a user bundle and returns its name.
+/// Adds the context of a user bundle and returns its name. A bundle with an enrollment gets its key.
 ///
 /// # Errors
 /// The bundle is unreadable, or the configuration folder is not writable.
 pub fn add_from_bundle(bundle: &Path, name: Option<String>) -> Result<String, Failure> {
     let file = context_file_of(bundle);
-    let name = name.unwrap_or(read(&file)?.name);
+    let ContextFile { name: own, ca, cert, key, crl, .. } = read(&file)?;
+    let (name, files) = (name.unwrap_or(own), TlsFiles { cert, key, ca, crl });
+    if let Some(enrollment) = files.enrollment() {
+        pki::enroll(&enrollment, &files.cert, &files.key)
+            .map_err(|it| Failure::check(error_chain(&it)))?;
+    }
     let (target, path) =
         (lasting_path(&file).map_err(cannot_write(&file))?, new_context_path(&name)?);
     let temporary = path.with_extension("new");

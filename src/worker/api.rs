@@ -27,10 +27,9 @@ use crate::tiers::hot::HotTier;
 use crate::tiers::warm::candles::CandleStoreHandle;
 use axum::extract::State;
 use axum::http::{HeaderName, HeaderValue, Uri};
-use axum::middleware;
 use axum::response::Response;
 use axum::serve::Listener;
-use axum::{Json, Router};
+use axum::{Json, Router, middleware};
 use cryptorun_client::session::lease_history::LeaseSpan;
 use cryptorun_client::worker_roster::WorkerRoster;
 use cryptorun_core::model::scope::{ScopeId, Tier};
@@ -158,8 +157,8 @@ impl WorkerApi {
         group: Option<&str>,
     ) -> ApiResult<&ScopeHandle> {
         let handle = self.find_scope(scope, group)?;
-        self.access.check_read(&peer.id, Some(handle.sink.scope()))?;
-        self.access.check_residency(handle.sink.scope(), &peer.id.region)?;
+        self.access.check_read(peer, Some(handle.sink.scope()))?;
+        self.access.check_residency(handle.sink.scope(), self.access.region_of(peer))?;
         Ok(handle)
     }
 
@@ -167,7 +166,7 @@ impl WorkerApi {
     /// may leave the region.
     fn scope_for_metadata(&self, peer: &Peer, q: &ScopeQuery) -> ApiResult<&ScopeHandle> {
         let handle = self.find_scope(q.scope.as_deref(), q.group.as_deref())?;
-        self.access.check_read(&peer.id, Some(handle.sink.scope()))?;
+        self.access.check_read(peer, Some(handle.sink.scope()))?;
         Ok(handle)
     }
 
@@ -177,18 +176,18 @@ impl WorkerApi {
     }
 
     fn may_read(&self, peer: &Peer, scope: &ScopeId) -> bool {
-        self.access.check_read(&peer.id, Some(scope)).is_ok()
+        self.access.check_read(peer, Some(scope)).is_ok()
     }
 
     /// Checks that the caller may read a tier. Permissions apply to whole tiers, so checking any one scope of the tier
     /// is enough.
     fn check_tier(&self, peer: &Peer, tier: Tier) -> ApiResult<()> {
-        Ok(self.access.check_read(&peer.id, Some(&ScopeId::new(tier, "global")))?)
+        Ok(self.access.check_read(peer, Some(&ScopeId::new(tier, "global")))?)
     }
 
     /// Returns whether residency allows a source's data in the peer's region.
     fn may_send(&self, source: &Source, peer: &Peer) -> bool {
-        self.hot.check_residency(source, &peer.id.region).is_ok()
+        self.hot.check_residency(source, self.access.region_of(peer)).is_ok()
     }
 
     fn find_scope(&self, scope: Option<&str>, group: Option<&str>) -> ApiResult<&ScopeHandle> {

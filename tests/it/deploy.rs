@@ -17,12 +17,20 @@ fn rendered_bundles_are_consistent_and_exclude_the_ca_key() {
     ));
     assert!(!output.contains("note"), "{output}");
     assert_eq!(
-        certificate(&site, &format!("{EAST_BUNDLE}/node/cert.pem")).hosts,
+        certificate(&site, &format!("{EAST_BUNDLE}/node/enrollment.pem")).hosts,
         [format!("{}1", site.network)]
     );
     let (files, ca_key) = (site.files(), site.read("deploy/ca/ca.key").into_bytes());
     assert_eq!(files.values().filter(|content| **content == ca_key).count(), 1);
-    for path in files.keys().filter(|path| path.ends_with("key.pem") || path.ends_with("ca.key")) {
+    assert!(
+        !files
+            .keys()
+            .any(|it| it.starts_with(site.path("deploy/hosts")) && it.ends_with("key.pem"))
+    );
+    for path in files
+        .keys()
+        .filter(|path| ["key.pem", "ca.key", "enrollment.pem"].iter().any(|it| path.ends_with(it)))
+    {
         assert_eq!(path.metadata().unwrap().permissions().mode() & 0o077, 0, "{path:?}");
     }
 }
@@ -62,10 +70,7 @@ fn the_ca_is_never_replaced() {
 #[test]
 fn pruning_a_replaced_region_revokes_it_and_retires_its_node_id() {
     let site = DeploymentFolder::rendered();
-    std::fs::create_dir(site.path("old")).unwrap();
-    for name in ["cert.pem", "key.pem"] {
-        site.copy(&format!("{EAST_BUNDLE}/worker/{name}"), &format!("old/{name}"));
-    }
+    site.run_ok(&format!("pki enroll {EAST_BUNDLE}/worker/enrollment.pem old"));
     site.edit("deploy.yaml", "us-east-1:", "ap-south-1:");
     let before = site.files();
     assert!(site.run_expecting(3, "deploy render").contains("--prune"));
@@ -89,7 +94,7 @@ fn renewal_extends_every_certificate_and_the_ca_and_keeps_the_keys() {
     site.run_ok("deploy render");
     let paths = [
         "deploy/ca/ca.pem",
-        &format!("{EAST_BUNDLE}/worker/cert.pem"),
+        &format!("{EAST_BUNDLE}/worker/enrollment.pem"),
         "deploy/users/ben/cert.pem",
     ];
     let before = paths.map(|path| certificate(&site, path));
@@ -110,7 +115,7 @@ fn with_an_external_ca_the_bundles_wait_for_signed_requests() {
     let site = DeploymentFolder::new();
     site.run_ok("pki init company --cluster prod --trust-domain example.org");
     site.append("deploy.yaml", "certificates: { ca: company/ca.pem, trust_domain: example.org }\n");
-    assert_eq!(site.run_expecting(6, "deploy render").matches("request.pem").count(), 9);
+    assert_eq!(site.run_expecting(6, "deploy render").matches("request.pem").count(), 3);
     assert!(!site.path("deploy/ca/ca.key").exists());
 
     let sign = |id: &str, folder: &str| {
@@ -120,8 +125,13 @@ fn with_an_external_ca_the_bundles_wait_for_signed_requests() {
         ));
     };
     for (node, region) in (1..).zip(["us-east-1", "us-west-2", "eu-west-1"]) {
-        sign(&format!("node/{region}/{node}"), &format!("hosts/{region}/node"));
-        sign(&format!("worker/{region}/w-{region}"), &format!("hosts/{region}/worker"));
+        for (role, name) in [("node", node.to_string()), ("worker", format!("w-{region}"))] {
+            // The host's install script makes this request.
+            let folder = format!("hosts/{region}/{role}");
+            let identity = site.read(&format!("deploy/{folder}/identity"));
+            site.run_ok(&format!("pki request {} deploy/{folder}", identity.trim()));
+            sign(&format!("{role}/{region}/{name}"), &folder);
+        }
     }
     sign("person/any/ana", "users/ana");
     sign("service/any/prometheus", "prometheus");

@@ -24,8 +24,9 @@ fn values_hold_the_settings_and_only_private_files_hold_keys() {
     let secrets = yaml(&site, &format!("{EAST_BUNDLE}/secrets.yaml"));
     for role in ["node", "worker"] {
         assert_eq!(values[role]["settings"], site.read(&format!("{EAST_BUNDLE}/{role}.yaml")));
-        let key = site.read(&format!("{EAST_BUNDLE}/{role}/key.pem"));
-        assert_eq!(secrets["secrets"][role]["key.pem"], key);
+        let enrollment = site.read(&format!("{EAST_BUNDLE}/{role}/enrollment.pem"));
+        assert_eq!(secrets["secrets"][role]["enrollment.pem"], enrollment);
+        assert!(secrets["secrets"][role].get("key.pem").is_none());
     }
     assert_eq!([&values["region"], &secrets["secretsRegion"]], ["us-east-1"; 2]);
     assert_eq!(secrets["secrets"].as_mapping().unwrap().len(), 2);

@@ -15,6 +15,11 @@ const DOCTOR_COMMAND: &str = "doctor deploy/hosts/us-east-1";
 #[track_caller]
 fn assert_detected(command: &str, code: i32, cause: &str, mistake: impl FnOnce(&DeploymentFolder)) {
     let site = DeploymentFolder::rendered();
+    for folder in ["us-east-1/node", "us-east-1/worker", "us-west-2/node"] {
+        site.run_ok(&format!(
+            "pki enroll deploy/hosts/{folder}/enrollment.pem deploy/hosts/{folder}"
+        ));
+    }
     mistake(&site);
     let output = site.run(command);
     let is_named = output.code == code && output.stdout.contains(cause);

@@ -73,7 +73,7 @@ fn with_an_external_ca_users_request_their_own_certificates() {
     let site = DeploymentFolder::signed();
     site.run_ok("pki init company --cluster prod --trust-domain cryptorun");
     site.append("deploy.yaml", "certificates: { ca: company/ca.pem }\n");
-    assert_eq!(site.run_expecting(6, "deploy render --as ana").matches("request.pem").count(), 8);
+    assert_eq!(site.run_expecting(6, "deploy render --as ana").matches("request.pem").count(), 2);
     assert_eq!(users_with_keys(&site), ["ana"]);
     let output = site.run_expecting(3, "user invite ben");
     assert!(

@@ -2,8 +2,9 @@
 
 `fencing` needs Debian's postgresql, `lease-bench` its etcd-server and etcd-client, and `dashboard` its prometheus. The
 parts about data and the console need the packages that `.ci/full` installs. `oracle` needs deltalake and pyarrow, and
-for some faults libfaketime and root. `paging` needs the same, and Debian's prometheus-alertmanager. `scan-oracle` and
-`research` always need libfaketime. `backups`, `backup-bench` and `recovery` need MinIO, boto3, blake3 and a program with
+for some faults libfaketime and root. `paging` needs the same, and Debian's prometheus-alertmanager. `scan-oracle`,
+`research`, `five-years` and `outside-ca` always need libfaketime.
+`backups`, `backup-bench` and `recovery` need MinIO, boto3, blake3 and a program with
 the feature `s3`. `failover-bench` needs etcd, PostgreSQL and Patroni.
 """
 
@@ -20,6 +21,9 @@ PARTS: dict[str, tuple[str, str, list[int]]] = {
     "jobs": ("jobs", "run", []),
     "one-admin": ("authority", "run_routes", []),
     "unlisted-worker": ("authority", "run_workers", []),
+    "copied-deployment": ("team", "run_copy", []),
+    "five-years": ("team", "run_years", []),
+    "outside-ca": ("team", "run_outside_ca", []),
     "paging": ("paging", "run", []),
     "fencing": ("fencing", "run", [100]),
     "lease-bench": ("lease_bench", "run", [20]),

@@ -41,25 +41,25 @@ class Operations(Regions):
             self.operator.follow(PAGE, "Restart or upgrade a region", REGION=region)
         check("every pod was replaced", not set(before) & set(self.containers()))
 
-    def stale_certificates(self) -> list[str]:
-        """Returns the servers that present another certificate than their bundle's."""
+    def certificates(self) -> set[bytes]:
+        """Returns the certificates that the servers present."""
         tls = ssl.create_default_context(cafile=self.bundle / "ca.pem")
         tls.load_cert_chain(self.bundle / "cert.pem", self.bundle / "key.pem")
-        stale = []
-        for region, host in HOSTS.items():
-            for role, port in (("node", 7400), ("worker", 7410)):
-                wanted = self.machines.path("desk", f"deploy/hosts/{region}/{role}/cert.pem").read_text()
+        found = set()
+        for host in HOSTS.values():
+            for port in (7400, 7410):
                 with tls.wrap_socket(socket.create_connection((host, port), 10), server_hostname=host) as connection:
-                    if connection.getpeercert(binary_form=True) != ssl.PEM_cert_to_DER_cert(wanted):
-                        stale.append(f"{region} {role}")
-        return stale
+                    found.add(connection.getpeercert(binary_form=True) or b"")
+        return found
 
     def rotate(self) -> None:
-        before = self.containers()
-        # A renewal keeps each key that it finds.
-        self.desk("rm deploy/hosts/us-east-1/node/key.pem deploy/hosts/us-east-1/worker/key.pem")
+        before, old = self.containers(), self.certificates()
+        # A pod keeps its key for as long as its enrollment does.
+        self.desk("rm deploy/hosts/us-east-1/node/enrollment.pem deploy/hosts/us-east-1/worker/enrollment.pem")
         self.operator.follow(PAGE, "Renew certificates")
-        eventually("all servers present their new certificates, two with new keys", 180, self.stale_certificates)
+        eventually(
+            "all servers present their new certificates, two with new keys", 180, lambda: old & self.certificates()
+        )
         check("the rotation restarted no container", self.containers() == before)
 
     def delete_pods(self) -> None:
@@ -133,8 +133,10 @@ class Operations(Regions):
             new = set(self.containers()) - set(before)
             check(f"a StatefulSet of {size} restarts {restarts} pods", code == 0 and len(new) == restarts, output)
 
-        files = {"tls.crt": "worker/cert.pem", "tls.key": "worker/key.pem", "ca.crt": "ca.pem"}
-        options = " ".join(f"--from-file {key}=deploy/hosts/{region}/{path}" for key, path in files.items())
+        identity = f"spiffe://cryptorun/cryptorun/prod/worker/{region}/w-{region}"
+        self.desk(f"cryptorun pki issue deploy/ca {identity} issued --host {HOSTS[region]}")
+        files = {"tls.crt": "cert.pem", "tls.key": "key.pem", "ca.crt": "ca.pem"}
+        options = " ".join(f"--from-file {key}=issued/{path}" for key, path in files.items())
         self.desk(f"kubectl --context {region} create secret generic issued {options}")
         own = "worker.storage=200Gi,worker.existingSecret.name=issued,worker.podLabels.team=quant"
         code, output = self.helm(region, region, f"--set {own}")

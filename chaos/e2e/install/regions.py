@@ -91,7 +91,7 @@ class Regions:
         written = written.replace("\nworker:\n", f"\nworker:\n  {market.VENUES}\n")
         self.machines.path("desk", "deploy.yaml").write_text(written + market.PAGER_SETTINGS + added)
         for region in REGIONS:
-            for claim in ("data-cryptorun-node-0", "data-cryptorun-worker-0", "backups"):
+            for claim in ("data-cryptorun-node-0", "data-cryptorun-worker-0", "backups", "scanner", "signals"):
                 self.cluster.add_volume(region, claim)
             spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
             self.cluster.create("v1", "PersistentVolumeClaim", {"name": "backups", "namespace": region}, spec=spec)

@@ -88,8 +88,9 @@ class Scenario:
         for step in [*steps[1:], "6. Check it"]:
             self.operator.follow(page, step)
         print(f"note  the installation took {time.monotonic() - started:.0f} s")
-        keys = self.desk("grep -rl 'PRIVATE KEY' deploy/users .config").split()
-        check("the admin holds no key of another user", all(re.search("/ana[/@]", it) for it in keys), keys)
+        keys = self.desk("grep -rl 'PRIVATE KEY' deploy .config").split()
+        own = r"/ana[/@]|/ca\.key$|/enrollment\.pem$|/prometheus/"
+        check("the admin holds no key of a host or another user", all(re.search(own, it) for it in keys), keys)
         check("the deployment's folder holds no signing key", not self.desk("find deploy -name signing_key"))
 
     def add_user(self, name: str) -> None:

@@ -9,6 +9,7 @@ use cryptorun_control::peer_rpc::{ForwardError, PeerReply, PeerRequest, Propose}
 use cryptorun_core::model::command::{Approve, Command, Unpause};
 use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::model::users::Actor;
+use cryptorun_core::types::codec::{get_named, put_named};
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{AuditPage, NodeSeen};
 use cryptorun_lab::demo::stages::warm_scope;
@@ -316,8 +317,8 @@ async fn forward_to_leader(
     disk: u64,
     message: &PeerRequest,
 ) -> Result<PeerReply> {
-    let mut body = vec![1];
-    serde_json::to_writer(&mut body, message)?;
+    let mut body = Vec::new();
+    put_named(&mut body, message)?;
     let framed = rpc::encode_opaque(FrameKind::Forward, &body)?;
     // The message header holds the sender's disk id, followed by the receiver's disk id, where 0 means unspecified (see
     // `docs/formats.md`).
@@ -327,8 +328,5 @@ async fn forward_to_leader(
         .await
         .or_else(|error| fail(format!("{error:?}")))?;
     let response = rpc::decode_opaque(&response, FrameKind::ForwardResponse)?;
-    match response.split_first() {
-        Some((1, json)) => Ok(serde_json::from_slice(json)?),
-        _ => fail("the response has an unexpected version"),
-    }
+    Ok(get_named(response)?)
 }

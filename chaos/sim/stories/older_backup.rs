@@ -65,7 +65,7 @@ async fn take_backup(run: &Run<'_>) -> Option<Backup> {
 /// Replaces ana's key and suspends eve.
 async fn change_roster(run: &Run<'_>) {
     let changes = [
-        RosterChange::AddKey { user: "ana".into(), key: public_key("ana", 1) },
+        RosterChange::AddKey { user: "ana".into(), key: public_key("ana", 1), tls: None },
         RosterChange::RemoveKey { user: "ana".into(), key: public_key("ana", 0) },
         RosterChange::Suspend { user: "eve".into() },
     ];

@@ -69,7 +69,7 @@ fn choose(machine: &Machine, (kind, user, bits): (u64, &str, u64)) -> Option<Act
 fn toggle_key(roster: &Roster, user: &str, number: u64) -> RosterChange {
     let lacks = |key: &_| roster.owner(key).is_none();
     match (0..KEYS_PER_USER).map(|number| public_key(user, number)).find(lacks) {
-        Some(key) => RosterChange::AddKey { user: user.into(), key },
+        Some(key) => RosterChange::AddKey { user: user.into(), key, tls: None },
         None => RosterChange::RemoveKey { user: user.into(), key: public_key(user, number) },
     }
 }

@@ -32,6 +32,10 @@ many load balancers do not return a connection to the cluster that it came from.
 {{- define "cryptorun.settings" -}}
 {{- $text := required "pass the region's values.yaml from `cryptorun deploy render`" (get .root.Values .role).settings -}}
 {{- $own := printf "control:\n- %s:%d" .root.Release.Name (int .root.Values.basePort) -}}
+{{- if not ((get .root.Values .role).existingSecret).name -}}
+{{- /* The pod creates its key on its own volume. */ -}}
+{{- $text = regexReplaceAll (printf "(?m)^(  (cert|key): )%s/" .role) $text "${1}/var/lib/cryptorun/tls/" -}}
+{{- end -}}
 {{ regexReplaceAllLiteral "(?m)^control:\n- .*$" $text $own }}
 {{- end }}
 
@@ -84,8 +88,12 @@ volumeMounts:
           name: {{ quote $identity.name }}
           items:
             - { key: {{ quote $identity.ca }}, path: ca.pem }
+            {{- if ((get .root.Values .role).existingSecret).name }}
             - { key: {{ quote $identity.cert }}, path: {{ .role }}/cert.pem }
             - { key: {{ quote $identity.key }}, path: {{ .role }}/key.pem }
+            {{- else }}
+            - { key: enrollment.pem, path: enrollment.pem }
+            {{- end }}
       - secret:
           name: {{ $name }}
           optional: true

@@ -35,7 +35,7 @@ metadata:
   name: {{ $.Release.Name }}-{{ $name }}
   labels: {{- include "cryptorun.labels" $ | nindent 4 }}
   annotations:
-    # An upgrade that omits secrets.yaml must not delete the keys.
+    # An upgrade that omits secrets.yaml must not delete the Secrets.
     helm.sh/resource-policy: keep
 data:
   {{- range $file, $text := $files }}

@@ -8,7 +8,7 @@ use super::settings::{
     ordered_mapping,
 };
 use super::state::RenderState;
-use super::{DeployError, file_error};
+use super::{DeployError, NO_REGION, file_error};
 use cryptorun_control::settings::sources_beside;
 use cryptorun_platform::disk::private;
 use cryptorun_platform::identity::{IdentityClass, SpiffeId};
@@ -26,9 +26,6 @@ const SYSTEMD_UNITS: [&str; 2] = [
     include_str!("../../../packaging/cryptorun-worker.service"),
 ];
 pub(super) const ALERTING_RULES: &str = include_str!("../../../config/prometheus/alerts.yaml");
-/// The region written into the identity of a user who has no region. Such a user cannot read data that must stay in one
-/// region.
-pub const NO_REGION: &str = "any";
 /// The folders that hold one bundle per host, user or service.
 const BUNDLE_PARENT_FOLDERS: [&str; 3] = ["hosts", "users", "services"];
 
@@ -57,6 +54,17 @@ pub struct Identity {
 }
 
 impl Identity {
+    pub fn host_names(&self) -> Vec<&str> {
+        self.hosts.iter().map(String::as_str).collect()
+    }
+
+    /// Returns whether its key gives leases or a region's resident data, and must be created on its own host.
+    pub fn creates_own_key(&self, deployment: &Deployment) -> bool {
+        self.id.class != IdentityClass::Person
+            && self.id.region != NO_REGION
+            && !deployment.is_on_one_machine()
+    }
+
     /// Returns the identity of a user or service, whose bundle is a single folder.
     fn of_client(id: SpiffeId, folder: PathBuf) -> Self {
         Self { id, hosts: Vec::new(), bundle: folder.clone(), folder }
@@ -153,10 +161,19 @@ impl<'a> Bundles<'a> {
         Ok(())
     }
 
+    /// Deletes a file, if it exists.
+    pub fn remove(&mut self, path: PathBuf) -> Result<(), DeployError> {
+        if path.exists() {
+            std::fs::remove_file(&path).map_err(file_error(&path))?;
+            self.changed_files.insert(path);
+        }
+        Ok(())
+    }
+
     /// Writes all bundle files except the certificates.
     pub fn write(&mut self, rendered: &RenderedSettings) -> Result<(), DeployError> {
         let deployment = self.deployment;
-        self.write_public(self.out.join(".gitignore"), "# This folder holds private keys.\n*\n")?;
+        self.write_public(self.out.join(".gitignore"), "# This folder holds the CA's key.\n*\n")?;
         self.write_if_changed(self.out.join("cluster.yaml"), &rendered.cluster, 0o600)?;
         self.copy_data_sources(self.out)?;
         for user in deployment.read_users.iter().filter(|user| user.name != PROMETHEUS) {
@@ -252,6 +269,7 @@ impl<'a> Bundles<'a> {
         for (service, region) in self.deployment.service_regions() {
             let folder = self.candidate_folder(&service, region);
             let step = match on_kubernetes.contains(&region) {
+                _ if self.keyless.contains(&folder) => request_step(&folder, &self.identities),
                 true => kubernetes::kubectl_command(&folder, region),
                 false => {
                     format!(
@@ -289,11 +307,7 @@ impl<'a> Bundles<'a> {
             _ if takes_backups => format!(
                 "has no key; for a program, name it service:{name} in the deployment file; for a user, run: cryptorun user invite {name}"
             ),
-            (Some(_), Some(Identity { id, .. })) => {
-                format!(
-                    "has no key; send it to {name}, who runs: cryptorun pki request {id} FOLDER"
-                )
-            }
+            (Some(_), Some(identity)) => request_step(&identity.folder, &self.identities),
             _ => format!(
                 "has no key; when the cluster lists {name}, run: cryptorun user invite {name}"
             ),
@@ -344,6 +358,14 @@ impl<'a> Bundles<'a> {
         self.changed_files.insert(target);
         Ok(())
     }
+}
+
+/// Returns the step by which the owner of a bundle creates a key for the user's own CA to certify.
+fn request_step(folder: &Path, identities: &[Identity]) -> String {
+    let Some(Identity { id, .. }) = identities.iter().find(|it| it.folder == folder) else {
+        return String::new();
+    };
+    format!("has no key; send it to {}, who runs: cryptorun pki request {id} FOLDER", id.id)
 }
 
 /// Returns the Prometheus settings. They scrape the mutual TLS API ports, so the health ports can stay on loopback.

@@ -1,20 +1,20 @@
-//! Gives each identity of a deployment a certificate, or a signing request for the user's own CA.
+//! Gives each identity of a deployment a certificate, an enrollment, or a signing request for the user's own CA.
 //!
 //! Invariants: an existing CA key is never replaced, and nothing is revoked or deleted without `--prune`. The one
 //! exception is that revoking a certificate also revokes the other certificates for its key. With signed
-//! approvals, no key is created for another user.
+//! approvals, no key is created for another user. No key is created for a host, unless it is this machine.
 
 use super::bundles::{Bundles, Identity};
 use super::departure::EarlierUsers;
 use super::file::CertificateSettings;
 use super::{DeployError, file_error};
 use crate::issued::{self, Origin};
-use crate::pki::wall_time;
+use crate::pki::{load_on_trial, wall_time};
 use cryptorun_platform::disk::private;
 use cryptorun_platform::identity::IdentityClass;
-use cryptorun_platform::pki::{self, Authority, IssuedCertificate, PkiError, Validity};
+use cryptorun_platform::pki::{self, Authority, Enrollment, IssuedCertificate, PkiError, Validity};
 use cryptorun_platform::text::{self, InvalidBytes};
-use cryptorun_platform::tls::{TlsFiles, TlsStore, error_chain};
+use cryptorun_platform::tls::{ENROLLMENT_FILE, TlsFiles, error_chain};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -94,6 +94,9 @@ impl<'a> Signer<'a> {
     /// user's own CA has yet to sign.
     pub fn issue(mut self, bundles: &mut Bundles<'_>) -> Result<Vec<PathBuf>, DeployError> {
         let settings = &bundles.deployment.certificates;
+        // The CA of an earlier release has no level for enrollments, and its certificates last only a year.
+        self.issue_options.renew |=
+            self.authority.is_some() && !self.own_certificate()?.may_delegate;
         self.update_ca(bundles)?;
         for path in bundles.obsolete_folders() {
             std::fs::remove_dir_all(&path).map_err(file_error(&path))?;
@@ -118,7 +121,13 @@ impl<'a> Signer<'a> {
             if let Some(crl) = &crl {
                 bundles.write_public(identity.bundle.join("crl.pem"), crl)?;
             }
-            let path = identity.folder.join("cert.pem");
+            let creates_own_key = identity.creates_own_key(bundles.deployment);
+            if creates_own_key && self.authority.is_none() {
+                leave_to_own_host(&identity, bundles)?;
+                continue;
+            }
+            let path =
+                identity.folder.join(if creates_own_key { ENROLLMENT_FILE } else { "cert.pem" });
             let current = path.exists().then(|| IssuedCertificate::read(&path)).transpose()?;
             let current = current
                 .filter(|it| it.id.as_ref() == Some(&identity.id) && !revoked.contains(&it.serial));
@@ -127,6 +136,16 @@ impl<'a> Signer<'a> {
             match (&self.authority, current) {
                 (_, Some(current)) if fits(&current) && !self.issue_options.renew => {
                     check_existing_certificate(&identity, crl.is_some())?
+                }
+                (Some(authority), current) if creates_own_key => {
+                    self.write_enrollment(
+                        authority,
+                        &identity,
+                        current.is_some(),
+                        validity,
+                        bundles,
+                    )?;
+                    renewed += 1;
                 }
                 (Some(_), None) if !self.may_create_key(&identity, bundles) => {
                     bundles.keyless.insert(identity.folder);
@@ -171,13 +190,12 @@ impl<'a> Signer<'a> {
         let due = due.chain(&self.obsolete);
         let due: Vec<Vec<u8>> =
             due.map(|it| it.serial.clone()).filter(|it| !revoked.contains(it)).collect();
-        let Some(authority) = &mut self.authority else { return Ok(()) };
-        let until = IssuedCertificate::read(&self.folder.join("ca.pem"))?.until_unix_s;
+        let own = self.authority.is_some().then(|| self.own_certificate()).transpose()?;
+        let Some((authority, own)) = self.authority.as_mut().zip(own) else { return Ok(()) };
         let extended = Validity::from_now(ca_lifetime);
-        if self.issue_options.renew
-            && until
-                < Validity::from_now(lifetime + CA_EXPIRY_MARGIN).to_unix_s.min(extended.to_unix_s)
-        {
+        let needed =
+            Validity::from_now(lifetime + CA_EXPIRY_MARGIN).to_unix_s.min(extended.to_unix_s);
+        if !own.may_delegate || self.issue_options.renew && own.until_unix_s < needed {
             authority.extend(&self.folder, extended)?;
             say!("extended the CA until {}; its key is unchanged", wall_time(extended.to_unix_s));
         }
@@ -185,6 +203,36 @@ impl<'a> Signer<'a> {
             authority.update_crl(&self.folder, &due, lifetime)?;
         }
         Ok(())
+    }
+
+    fn own_certificate(&self) -> Result<IssuedCertificate, PkiError> {
+        IssuedCertificate::read(&self.folder.join("ca.pem"))
+    }
+
+    /// Writes an enrollment in place of any key that an earlier run has created. With a new enrollment key, the host
+    /// replaces its own key too.
+    fn write_enrollment(
+        &self,
+        authority: &Authority,
+        identity: &Identity,
+        keeps_key: bool,
+        validity: Validity,
+        bundles: &mut Bundles<'_>,
+    ) -> Result<(), DeployError> {
+        let path = identity.folder.join(ENROLLMENT_FILE);
+        let Enrollment { key_pem, cert_pem } = authority.issue_enrollment(
+            &identity.id,
+            &identity.host_names(),
+            keeps_key.then_some(&path),
+            validity,
+        )?;
+        issued::record(&self.folder, Origin::Deployment, &identity.id, &cert_pem)?;
+        if !path.exists() {
+            ["key.pem", "cert.pem"]
+                .iter()
+                .try_for_each(|it| bundles.remove(identity.folder.join(it)))?;
+        }
+        bundles.write_if_changed(path, &(key_pem + &cert_pem), 0o600)
     }
 
     fn sign(
@@ -195,7 +243,7 @@ impl<'a> Signer<'a> {
         validity: Validity,
         bundles: &mut Bundles<'_>,
     ) -> Result<(), DeployError> {
-        let hosts: Vec<&str> = identity.hosts.iter().map(String::as_str).collect();
+        let hosts = identity.host_names();
         // A user may have moved their private key out of the bundle, but a host's bundle needs its key.
         let has_key = identity.hosts.is_empty() || identity.folder.join("key.pem").exists();
         let (cert, key) = match current.filter(|_| has_key) {
@@ -206,6 +254,7 @@ impl<'a> Signer<'a> {
         };
         // Record the certificate before handing it out, so that a later run can always revoke it.
         issued::record(&self.folder, Origin::Deployment, &identity.id, &cert)?;
+        bundles.remove(identity.folder.join(ENROLLMENT_FILE))?;
         if let Some(key) = key {
             bundles.write_if_changed(identity.folder.join("key.pem"), &key, 0o600)?;
         }
@@ -251,12 +300,27 @@ fn open_ca(
     Ok(authority)
 }
 
+/// With the user's own CA, tells a host which certificate to request. A key in the bundle may be in use, so it stays.
+fn leave_to_own_host(identity: &Identity, bundles: &mut Bundles<'_>) -> Result<(), DeployError> {
+    let key = identity.folder.join("key.pem");
+    if key.exists() {
+        eprintln!(
+            "warning: {} is a copy of a host's key; to replace it, delete it and cert.pem, and install the bundle again",
+            key.display()
+        );
+    } else if identity.hosts.is_empty() {
+        bundles.keyless.insert(identity.folder.clone());
+    }
+    let hosts: String = identity.hosts.iter().map(|it| format!(" --host {it}")).collect();
+    bundles.write_public(identity.folder.join("identity"), &format!("{}{hosts}\n", identity.id))
+}
+
 /// Writes a certificate signing request, and a private key if there is none.
 fn write_signing_request(
     identity: &Identity,
     bundles: &mut Bundles<'_>,
 ) -> Result<PathBuf, DeployError> {
-    let hosts: Vec<&str> = identity.hosts.iter().map(String::as_str).collect();
+    let hosts = identity.host_names();
     let (key, request) = (identity.folder.join("key.pem"), identity.folder.join("request.pem"));
     if !key.exists() {
         let pem = pki::request(&identity.id, &hosts)?.key_pem;
@@ -271,14 +335,14 @@ fn check_existing_certificate(identity: &Identity, has_crl: bool) -> Result<(), 
     let (ca, crl) =
         (identity.bundle.join("ca.pem"), has_crl.then(|| identity.bundle.join("crl.pem")));
     let files = TlsFiles { ca, crl, ..TlsFiles::in_folder(&identity.folder) };
-    if identity.hosts.is_empty() && !files.key.exists() {
+    if identity.hosts.is_empty() && !files.key.exists() && files.enrollment().is_none() {
         return Ok(());
     }
     let refused = |error| {
         let cause = error_chain(&error);
         DeployError::Refused(format!("{cause}; replace it, or run: cryptorun pki renew"))
     };
-    for warning in TlsStore::load(files).map_err(refused)?.expiry_warnings() {
+    for warning in load_on_trial(files).map_err(refused)?.expiry_warnings() {
         let folder = identity.folder.display();
         eprintln!("warning: {folder}: the {warning}; run: cryptorun pki renew");
     }

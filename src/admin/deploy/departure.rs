@@ -8,7 +8,7 @@ use cryptorun_control::settings::read_cluster;
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::roster::QUORUM_MIN;
 use cryptorun_core::model::users::{OperatorId, Role};
-use cryptorun_platform::identity::{IdentityClass, SpiffeId};
+use cryptorun_platform::identity::SpiffeId;
 use cryptorun_view::render::text::list;
 
 /// The users of the previous run.
@@ -24,11 +24,7 @@ impl<'a> EarlierUsers<'a> {
 
     /// Returns whether an identity, in whatever region, is that of a user or service that has left the file.
     pub fn has_left(&self, id: &SpiffeId) -> bool {
-        let name = match id.class {
-            IdentityClass::Person => OperatorId(id.id.clone()),
-            IdentityClass::Service => OperatorId(format!("service:{}", id.id)),
-            IdentityClass::Node | IdentityClass::Worker => return false,
-        };
+        let Some(name) = id.user() else { return false };
         self.config.as_ref().is_some_and(|it| it.people.contains_key(&name))
             && self
                 .bundles

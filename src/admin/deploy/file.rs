@@ -3,7 +3,7 @@
 use super::alertmanager::Alertmanager;
 use cryptorun_control::settings::is_name;
 use cryptorun_core::model::config::market::Listing;
-use cryptorun_platform::pki::CA_LIFETIME;
+use cryptorun_platform::pki::LIFETIME;
 use cryptorun_platform::settings::{Reader, SettingsProblems, read_listing};
 use serde_yaml_ng::{Mapping, Value};
 use std::collections::BTreeSet;
@@ -14,7 +14,6 @@ use std::time::Duration;
 /// The service that scrapes the metrics; every deployment has it.
 pub const PROMETHEUS: &str = "service:prometheus";
 pub const APP_SCOPE_PREFIX: &str = "app/";
-pub const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(365 * 86_400);
 pub const DEFAULT_BASE_PORT: u16 = 7400;
 /// The distance between the node's first port and the worker's.
 pub const WORKER_PORT_OFFSET: u16 = 10;
@@ -136,6 +135,13 @@ impl Deployment {
 
     pub fn is_on_kubernetes(&self, host: &HostEntry) -> bool {
         self.overrides.kubernetes.is_some() || host.overrides.kubernetes.is_some()
+    }
+
+    /// Returns whether one user runs everything on this machine, so that each key is created where it is used.
+    pub fn is_on_one_machine(&self) -> bool {
+        let is_here = |host: &HostEntry| host.is_loopback() && !self.is_on_kubernetes(host);
+        self.read_hosts.iter().all(is_here)
+            && self.read_users.iter().filter(|it| !it.name.contains(':')).count() == 1
     }
 
     /// Returns the API addresses of all nodes and of all workers.
@@ -320,10 +326,11 @@ fn certificates(r: &Reader, file: &Path) -> CertificateSettings {
     let path = |key: &str| r.path(key).optional().map(|path| file.with_file_name(path));
     r.reject_empty("ca", "a new CA would be created");
     let trust_domain = r.string("trust_domain").example("trading.example");
+    let ca_lifetime = lifetime("ca_lifetime", LIFETIME);
     let settings = CertificateSettings {
         trust_domain: trust_domain.default("cryptorun".to_owned()),
-        lifetime: lifetime("lifetime", CERTIFICATE_LIFETIME),
-        ca_lifetime: lifetime("ca_lifetime", CA_LIFETIME),
+        lifetime: lifetime("lifetime", ca_lifetime),
+        ca_lifetime,
         own_ca: path("ca"),
         own_crl: path("crl"),
     };

@@ -8,6 +8,7 @@ use cryptorun_control::settings::sources_beside;
 use cryptorun_platform::identity::IdentityClass;
 use cryptorun_platform::settings::{Reader, SettingsProblems};
 use cryptorun_platform::text::{self, InvalidBytes};
+use cryptorun_platform::tls::ENROLLMENT_FILE;
 use cryptorun_view::args::shell_quote;
 use cryptorun_view::contexts::BUNDLE_FILE;
 use cryptorun_worker::app::backup::Destination;
@@ -38,11 +39,13 @@ const CHART: [(&str, &str); 11] = chart_files![
 ];
 pub const CHART_FOLDER: &str = "chart";
 const SCHEMA_FILE: &str = "values.schema.json";
-/// A region's values, and the values that hold its keys.
+/// A region's values, and the values that hold its secrets.
 const VALUES_FILE: &str = "values.yaml";
 const SECRETS_FILE: &str = "secrets.yaml";
 /// The manifest of a service's Secret, for the pods of the user's own programs.
 const SERVICE_SECRET_FILE: &str = "secret.yaml";
+/// The folder in which a service's pod keeps its key.
+const SERVICE_KEY_FOLDER: &str = "/var/lib/cryptorun/tls/service";
 /// The settings that the chart's volumes and ports depend on.
 const FIXED_SETTINGS: [&str; 3] = ["data", "tls", "listen"];
 
@@ -104,12 +107,21 @@ pub fn values(
     let given = common.kubernetes.iter().chain(&own.kubernetes);
     let values = given.fold(derived, |values, more| merged(values, [more]));
     let is_text = |it: Option<&Value>| it.and_then(Value::as_str).is_some_and(|it| !it.is_empty());
+    let has_own_secret = |role: &&str| {
+        is_text(values.get(*role).and_then(|it| it.get("existingSecret")?.get("name")))
+    };
     let claim = values.get("backup").and_then(|it| it.get("claim"));
     // The parsed folder has already been resolved against this machine's folder.
     let written_folder =
         [own, common].into_iter().find_map(|it| it.worker.get("backup")?.get("folder")?.as_str());
     if !is_text(values.get("image")) {
         refuse("`kubernetes.image` must name the image in your registry")
+    } else if deployment.certificates.own_ca.is_some()
+        && !["node", "worker"].iter().all(has_own_secret)
+    {
+        refuse(
+            "your own CA must issue its certificates there; set `existingSecret.name` under `kubernetes.node` and `kubernetes.worker`",
+        )
     } else if !is_enabled(&values, "backup") {
         Ok(values)
     } else if backup_service(deployment).is_none() {
@@ -123,7 +135,7 @@ pub fn values(
     }
 }
 
-/// Writes a region's values. Its keys follow once all of their certificates exist.
+/// Writes a region's values.
 pub fn write_region(
     bundles: &mut Bundles<'_>,
     folder: &Path,
@@ -154,8 +166,7 @@ pub fn write_region(
     }
     let mut secrets = BTreeMap::new();
     for (name, bundle, keys) in owners {
-        let Some(files) = secret_files(&bundle, &keys)? else { return Ok(()) };
-        secrets.insert(name, files);
+        secrets.insert(name, secret_files(&bundle, &keys)?);
     }
     let secrets = ordered_mapping([
         ("secretsRegion", json!(values.get("region"))),
@@ -173,7 +184,7 @@ pub fn write_chart_and_services(bundles: &mut Bundles<'_>) -> Result<(), DeployE
         if identity.id.class != IdentityClass::Service {
             continue;
         }
-        let Some(files) = secret_files(&identity.bundle, &identity.folder)? else { continue };
+        let files = secret_files(&identity.bundle, &identity.folder)?;
         let secret = ordered_mapping([
             ("apiVersion", json!("v1")),
             ("kind", json!("Secret")),
@@ -229,15 +240,26 @@ fn backup_service(deployment: &Deployment) -> Option<&User> {
     deployment.read_users.iter().find(|it| it.role == "backup" && it.name.starts_with("service:"))
 }
 
-/// Reads an identity's files. Returns `None` while its certificate or key is missing.
-fn secret_files(bundle: &Path, keys: &Path) -> Result<Option<SecretFiles>, DeployError> {
-    let own = ["cert.pem", "key.pem"].map(|name| (name, keys.join(name)));
-    if own.iter().any(|(_, path)| !path.exists()) {
-        return Ok(None);
-    }
+/// Reads those of an identity's files that exist. With an enrollment, the pod creates its key on its own volume.
+fn secret_files(bundle: &Path, keys: &Path) -> Result<SecretFiles, DeployError> {
+    let enrolls = keys.join(ENROLLMENT_FILE).exists();
+    let own: &[&str] = if enrolls { &[ENROLLMENT_FILE] } else { &["cert.pem", "key.pem"] };
     let shared = ["ca.pem", "crl.pem", BUNDLE_FILE].map(|name| (name, bundle.join(name)));
-    let present = own.into_iter().chain(shared).filter(|(_, path)| path.exists());
-    present.map(|(name, path)| Ok((name, read_text(&path)?))).collect::<Result<_, _>>().map(Some)
+    let present = own
+        .iter()
+        .map(|name| (*name, keys.join(name)))
+        .chain(shared)
+        .filter(|(_, path)| path.exists());
+    let mut files = present
+        .map(|(name, path)| Ok((name, read_text(&path)?)))
+        .collect::<Result<SecretFiles, DeployError>>()?;
+    if let Some(context) = files.get_mut(BUNDLE_FILE).filter(|_| enrolls) {
+        for name in ["cert.pem", "key.pem"] {
+            *context =
+                context.replace(&format!(": {name}"), &format!(": {SERVICE_KEY_FOLDER}/{name}"));
+        }
+    }
+    Ok(files)
 }
 
 fn read_text(path: &Path) -> Result<String, DeployError> {

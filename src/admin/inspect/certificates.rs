@@ -1,7 +1,7 @@
 //! Checks a process's certificate files against its settings.
 
 use super::{Process, Settings};
-use crate::pki::wall_time;
+use crate::pki::{load_on_trial, wall_time};
 use cryptorun_cli::commands::doctor::{Finding, FindingBuilder};
 use cryptorun_control::caller::node_number;
 use cryptorun_platform::tls::{TlsFiles, TlsStore, error_chain};
@@ -11,9 +11,12 @@ use std::sync::Arc;
 /// Returns a failure for the first certificate file that cannot be opened.
 pub(super) fn find_unreadable_file(process: &Process<'_>) -> Option<Finding> {
     let TlsFiles { cert, key, ca, crl } = &process.tls;
-    let mut files = [("cert", cert), ("key", key), ("ca", ca)]
-        .into_iter()
-        .chain(crl.iter().map(|crl| ("crl", crl)));
+    let own = match process.tls.enrollment().filter(|_| !cert.exists()) {
+        Some(_) => &[][..],
+        None => &[("cert", cert), ("key", key)],
+    };
+    let mut files =
+        own.iter().copied().chain([("ca", ca)]).chain(crl.iter().map(|crl| ("crl", crl)));
     let (name, path, error) =
         files.find_map(|(name, path)| Some((name, path, std::fs::File::open(path).err()?)))?;
     let fix = match error.kind() {
@@ -32,7 +35,7 @@ pub(super) fn check(
 ) -> (Vec<Finding>, Option<Arc<TlsStore>>) {
     let probe = FindingBuilder::new("certificate", process.file.display());
     let unusable = |message: String, fix: &str| (vec![probe.fail(message, fix)], None);
-    let tls = match TlsStore::load(process.tls.clone()) {
+    let tls = match load_on_trial(process.tls.clone()) {
         Ok(tls) => tls,
         Err(error) => {
             return unusable(error_chain(&error), "correct the files, or install a renewed bundle");

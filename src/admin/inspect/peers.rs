@@ -48,7 +48,7 @@ async fn check_raft(peer: &PeerSettings, tls: &Arc<TlsStore>) -> Finding {
 async fn check_api(client: &HttpsClient, role: &str, address: &str) -> Vec<Finding> {
     let (probe, sent) =
         (FindingBuilder::new("peer", format!("admin API at {address}")), SystemClock.wall());
-    match get::<WhoAmI>(client, address, "/v1/whoami").await {
+    match get::<WhoAmI>(client, address, "/v1/whoami?consistency=stale").await {
         Ok(me) => {
             let clock = me.wall.map(|wall| {
                 FindingBuilder::new("clock", address)

@@ -1,7 +1,7 @@
 //! `user confirm`: compares an invited user's fingerprint, signs the key's enrollment and issues the certificate.
 
 use super::issuer::{Issuer, IssuerArgs};
-use super::{refused, wait_for};
+use super::{failed, refused, wait_for};
 use clap::Args;
 use cryptorun_cli::invocation::show;
 use cryptorun_cli::output::screen::Screen;
@@ -9,9 +9,12 @@ use cryptorun_client::api::transport::Method;
 use cryptorun_core::model::enrollment::{Invitation, Invite, Join};
 use cryptorun_core::model::roster::change::RosterChange;
 use cryptorun_core::model::rules::{RuleDiff, RuleId, RuleOutcome, RuleState};
+use cryptorun_core::model::tls_key::TlsKey;
 use cryptorun_core::model::users::{OperatorId, Role, format_missing_approvers};
-use cryptorun_core::types::ssh::PublicKey;
+use cryptorun_core::types::position::Hash;
 use cryptorun_core::wire::{CertificateDelivery, RosterStatus, RuleStatus};
+use cryptorun_platform::identity::SpiffeId;
+use cryptorun_platform::pki;
 use cryptorun_view::args::ClientArgs;
 use cryptorun_view::client::{CliClient, query};
 use cryptorun_view::exit::Exit;
@@ -122,7 +125,7 @@ pub async fn confirm(
     // Sign first, so that the user's `join` ends with the final state. A failure does not hold the certificate back.
     let signed = match &waiting {
         Some(status) if !invitation.invite.unsigned => {
-            sign(issuer, client, status.rule.id, &invitation.invite, &join.key).await
+            sign(issuer, client, status, &invitation.invite, &join).await
         }
         _ => Ok(()),
     };
@@ -232,18 +235,39 @@ async fn read_waiting(
 async fn sign(
     issuer: &Issuer,
     client: &CliClient,
-    id: RuleId,
+    status: &RuleStatus,
     invite: &Invite,
-    key: &PublicKey,
+    join: &Join,
 ) -> Result<(), Failure> {
-    let (user, key) = (invite.user.clone(), key.clone());
-    let change = match invite.recovers.clone() {
-        Some(lost) => RosterChange::Recover { lost, user, key, unsigned: invite.unsigned },
-        None => RosterChange::AddKey { user, key },
+    let tls = requested_tls_key(&join.certificate_request, &issuer.identity)?;
+    let (id, user) = (status.rule.id, &invite.user);
+    let enroll = |tls| match invite.recovers.clone() {
+        Some(lost) => RosterChange::Recover {
+            lost,
+            user: user.clone(),
+            key: join.key.clone(),
+            unsigned: invite.unsigned,
+            tls,
+        },
+        None => RosterChange::AddKey { user: user.clone(), key: join.key.clone(), tls },
     };
+    // The cluster leaves out a key that it does not need.
+    let parts = [enroll(None), RosterChange::admit_tls_key(user, tls.clone())];
+    let change = parts
+        .into_iter()
+        .find(|it| status.rule.change == RuleDiff::Roster(it.clone()))
+        .unwrap_or_else(|| enroll(Some(tls)));
     let (file, terms) =
         (KeyFile::locate(&issuer.client_args)?, Terms::OwnRule(id, RuleDiff::Roster(change)));
     signing::sign_own(client, &file, &terms, |_| {}).await.map(drop)
+}
+
+/// Returns the key in a signing request, as the roster names it for this identity.
+pub fn requested_tls_key(request: &str, id: &SpiffeId) -> Result<TlsKey, Failure> {
+    Ok(TlsKey {
+        region: id.region.as_str().into(),
+        key: Hash::of(&pki::requested_key(request).map_err(failed)?),
+    })
 }
 
 /// Issues and delivers the certificate, unless that is done. Returns the log index of the delivery.

@@ -1,7 +1,7 @@
 //! The CA that certifies an invited user: a deployment's, or one from `pki init`.
 
 use super::{failed, refused};
-use crate::deploy::file::{CERTIFICATE_LIFETIME, Deployment};
+use crate::deploy::file::Deployment;
 use crate::deploy::{self, Location, NO_REGION};
 use crate::issued::{self, Origin};
 use clap::Args;
@@ -66,7 +66,7 @@ impl Issuer {
             SpiffeId::new(domain, authority.cluster(), IdentityClass::Person, region, user)
                 .map_err(Failure::usage)?;
         let client_args = ClientArgs { ca: Some(folder.join("ca.pem")), ..client };
-        let lifetime = CERTIFICATE_LIFETIME;
+        let lifetime = pki::LIFETIME;
         Ok(Self { authority, identity, client_args, options, folder, bundle: None, lifetime })
     }
 

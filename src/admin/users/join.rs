@@ -3,7 +3,7 @@
 //! Each invitation has its own folder, and the context moves to it in the last step. So a repeated command continues
 //! with the same keys, and no earlier key is ever overwritten.
 
-use super::confirm::read_roster;
+use super::confirm::{read_roster, requested_tls_key};
 use super::folder::{PublicFiles, write_context};
 use super::token::{InvitationToken, PREFIX, TEXT_BYTES_MAX, Terms};
 use super::{failed, refused, wait_for};
@@ -143,7 +143,8 @@ impl Joining {
         }
         let certificate_request =
             std::fs::read_to_string(&request).map_err(cannot_write(&request))?;
-        Ok(Join { key, certificate_request })
+        let tls = Some(requested_tls_key(&certificate_request, &self.user)?);
+        Ok(Join { key, certificate_request, tls })
     }
 
     /// Sends the request as the invitation's guest, and installs the certificate if it has been issued.

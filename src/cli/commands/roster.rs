@@ -1,6 +1,7 @@
 //! `cryptorun roster`: shows the roster, turns signed approvals on, and changes their settings.
 
 mod enable;
+mod keys;
 mod set;
 mod show;
 

@@ -10,7 +10,7 @@ use cryptorun_core::model::rules::{RuleDiff, RuleOutcome, RuleState};
 use cryptorun_core::model::statement::{ProposalId, Purpose};
 use cryptorun_core::model::users::OperatorId;
 use cryptorun_core::wire::{Accepted, Problem, ReasonRequest, StatementStatus, WhoAmI};
-use cryptorun_platform::identity::{IdentityClass, SpiffeId};
+use cryptorun_platform::identity::SpiffeId;
 use cryptorun_view::signing::{self, CheckedStatement, SigningKey, Terms, fetch_roster};
 
 /// An approval that the user has been shown and has yet to confirm.
@@ -82,12 +82,12 @@ pub async fn check_key(context: &Context) -> Result<bool, Failure> {
 
 /// Returns the caller's name as the configuration lists it.
 pub async fn caller(context: &Context) -> Result<OperatorId, Failure> {
-    user_of(&context.client.get("/v1/whoami").await?)
+    user_of(&context.client.get("/v1/whoami?consistency=stale").await?)
 }
 
 pub fn user_of(me: &WhoAmI) -> Result<OperatorId, Failure> {
-    let SpiffeId { class, id, .. } = me.spiffe.parse().map_err(Failure::check)?;
-    Ok(OperatorId(if class == IdentityClass::Person { id } else { format!("{class}:{id}") }))
+    let id: SpiffeId = me.spiffe.parse().map_err(Failure::check)?;
+    Ok(id.user().unwrap_or_else(|| OperatorId(format!("{}:{}", id.class, id.id))))
 }
 
 /// Signs the rule change that the caller has just requested as `change`, if the caller's signature counts. Returns the

@@ -2,8 +2,10 @@
 
 use crate::commands::signing::{current_roster, user_of};
 use crate::{CommandResult, Context, Exit, Failure};
+use cryptorun_core::model::config::edit::format_duration;
 use cryptorun_core::model::roster::Roster;
 use cryptorun_core::model::users::Role;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{StatementStatus, WhoAmI};
 use cryptorun_view::render::text::list;
 use serde::Serialize;
@@ -30,10 +32,15 @@ struct KeyState {
 }
 
 pub async fn run(context: &mut Context) -> CommandResult {
-    let me: WhoAmI = context.client.get("/v1/whoami").await?;
+    let me: WhoAmI = match context.client.get("/v1/whoami").await {
+        Err(Failure::Unreachable { .. }) => {
+            context.client.get("/v1/whoami?consistency=stale").await?
+        }
+        confirmed => confirmed?,
+    };
     let is_approver = me.grants.iter().any(|grant| grant.role.includes(Role::Approver));
-    // The identity needs no quorum, so it is shown even if the roster cannot be read.
-    let roster = match is_approver {
+    // The identity is shown even if the roster cannot be read.
+    let roster = match is_approver && me.local_age.is_none() {
         true => tokio::time::timeout(ROSTER_TIMEOUT, current_roster(context)).await.ok(),
         false => None,
     };
@@ -83,6 +90,17 @@ fn format_identity(Identity { me, signing_key }: &Identity, is_suspended: bool) 
     }
     let mut waiting: Vec<String> = me.waiting.iter().map(ToString::to_string).collect();
     waiting.extend(me.rules.iter().map(ToString::to_string));
+    if let Some(age) = me.local_age {
+        let age = if age == Millis(u64::MAX) {
+            "of unknown age".to_owned()
+        } else {
+            format!("{} old", format_duration(age))
+        };
+        return text
+            + &format!(
+                "no quorum has answered, so pending approvals are unknown; the roles are one node's, {age}\n"
+            );
+    }
     match waiting.is_empty() {
         true => text.push_str("no approval is pending for you\n"),
         false => text.push_str(&format!(

@@ -65,7 +65,7 @@ pub struct Linked<'a> {
 impl ApprovalSite {
     /// Checks with the cluster that the certificate has no power, and that the roster names an approval page.
     pub async fn connect(monitor: Monitor, client: CliClient) -> Result<Self, Failure> {
-        let me: WhoAmI = client.get("/v1/whoami").await?;
+        let me: WhoAmI = client.get("/v1/whoami?consistency=stale").await?;
         if let Some(role) = excess_role(&me) {
             let cause = format_args!("{} has the role {role}, and may only be a reader", me.spiffe);
             return Err(cannot_serve(cause, SERVICE_HINT));

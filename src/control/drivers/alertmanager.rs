@@ -95,6 +95,7 @@ fn name_and_severity(notice: &NoticeSent) -> (&'static str, &'static str) {
         "data_changed" => ("CryptorunDataChanged", info),
         "unlisted_worker" => ("CryptorunUnlistedWorker", ticket),
         "sign_again" => ("CryptorunSignAgain", ticket),
+        "unknown_key" => ("CryptorunUnknownKey", ticket),
         "renewal_due" => ("CryptorunApproverRenewalDue", ticket),
         "removed" => ("CryptorunTargetRemoved", ticket),
         "long_pause" => ("CryptorunPausedForLong", ticket),

@@ -217,8 +217,14 @@ mod tests {
         let mut machine = Machine::default();
         let text = include_str!("../../../config/cluster.yaml");
         let config = read_cluster_text("cluster.yaml", text, None).unwrap();
-        let cluster =
-            Cluster { id: ClusterId(7), version: 1, incarnation: 0, awaits_roster: false, config };
+        let cluster = Cluster {
+            id: ClusterId(7),
+            version: 1,
+            incarnation: 0,
+            awaits_roster: false,
+            awaits_new_keys: false,
+            config,
+        };
         machine.load(Record::Cluster(cluster));
         machine.load(region(EAST, 1));
         machine.load(region(WEST, 1));

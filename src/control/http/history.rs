@@ -15,12 +15,14 @@ struct WindowQuery<T> {
 }
 
 pub(super) async fn simulate(call: ApiCall) -> JsonResult<Simulation> {
+    call.service.prepare_read(call.read_options()?).await?;
     call.service.simulate(&call.body()?).await.map(Json)
 }
 
 pub(super) async fn incident(call: ApiCall) -> JsonResult<Incident> {
     let WindowQuery::<String> { since, until } = call.query()?;
     let parse = |text: &str| WallTime::parse(text).map_err(RequestFailure::bad_request);
+    call.service.prepare_read(call.read_options()?).await?;
     call.service.incident((parse(&since)?, parse(&until)?)).await.map(Json)
 }
 
@@ -28,5 +30,6 @@ pub(super) async fn refusals(call: ApiCall) -> JsonResult<Refusals> {
     let ScopeQuery { tier, group } = call.query()?;
     let WindowQuery { since, until } = call.query()?;
     let window = (parse_optional_time(since)?, parse_optional_time(until)?);
+    call.service.prepare_read(call.read_options()?).await?;
     call.service.refusals((tier, &group), window).await.map(Json)
 }

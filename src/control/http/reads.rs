@@ -147,8 +147,8 @@ pub(super) async fn journal(call: ApiCall) -> ApiResult<Response> {
     Err(RequestFailure::Moved { at, path })
 }
 
-pub(super) async fn whoami(call: ApiCall) -> Json<WhoAmI> {
-    Json(call.service.whoami(&call.caller))
+pub(super) async fn whoami(call: ApiCall) -> JsonResult<WhoAmI> {
+    call.service.whoami(&call.caller, call.read_options()?).await.map(Json)
 }
 
 pub(super) async fn openapi() -> Response {

@@ -1,16 +1,17 @@
 //! Middleware for every handler: rate limits, timeouts, auditing of denials and error responses.
 
 use super::HttpState;
-use super::extract::{peer_of, read_body};
+use super::extract::{parse_query, peer_of, read_body};
 use super::json::Json;
 use crate::caller::Caller;
 use crate::problem::{ApiResult, RequestFailure};
+use crate::service::ReadQuery;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use cryptorun_core::wire::Problem;
+use cryptorun_core::wire::{Consistency, Problem};
 use cryptorun_platform::identity::SpiffeId;
 use governor::clock::DefaultClock;
 use governor::state::keyed::HashMapStateStore;
@@ -22,6 +23,12 @@ use std::time::Duration;
 /// The time limit of a request. Cluster operations and history replays get [`LONG_RESPONSE_TIMEOUT`] instead.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const LONG_RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The header with the age of the node's own state in milliseconds.
+const LOCAL_AGE: &str = "cryptorun-local-age";
+/// The routes that never ask a quorum.
+const LOCAL_PATHS: [&str; 5] =
+    ["/v1/assignment", "/v1/certs", "/v1/cluster/certs", "/v1/cluster/node", "/v1/cluster/nodes"];
 
 /// Per-identity rate limiter. Its size is bounded because identities come from certificates.
 pub struct Limiter {
@@ -116,6 +123,12 @@ pub(super) async fn with_request_limits(
             .await
             .unwrap_or_else(|_| RequestFailure::OutcomeUnknown.into_response()),
     };
+    if response.status().is_success()
+        && is_local(uri)
+        && let Ok(read) = web.service.log().read(Consistency::Stale).await
+    {
+        response.headers_mut().insert(LOCAL_AGE, read.age.0.into());
+    }
     let denial = response.extensions_mut().remove::<AccessDenied>();
     if let (Some(AccessDenied(why)), Some(identity)) = (denial, identity) {
         // A certificate without a valid identity has no actor to audit.
@@ -140,6 +153,14 @@ pub(super) async fn with_request_limits(
     };
     web.service.deps().metrics.api_answers_total.inc([class]);
     response
+}
+
+/// Returns whether a response comes from this node's own state, without the confirmation of a quorum.
+fn is_local(uri: &Uri) -> bool {
+    let is_stale =
+        || parse_query::<ReadQuery>(uri).is_ok_and(|it| it.consistency == Consistency::Stale);
+    LOCAL_PATHS.contains(&uri.path())
+        || uri.query().is_some_and(|it| it.contains("consistency")) && is_stale()
 }
 
 /// Returns the audit subject for a path: the promotion or rule change id in it, or else the path itself.

@@ -14,6 +14,9 @@ use axum::extract::{Request, State};
 use axum::middleware::{self, Next};
 use axum::response::Response;
 use axum::routing::{MethodRouter, delete, get, post};
+use cryptorun_core::machine::Machine;
+use cryptorun_core::model::tls_key::TlsKey;
+use cryptorun_core::model::users::OperatorId;
 use cryptorun_platform::net::Peer;
 
 type Handler = fn() -> MethodRouter<HttpState>;
@@ -152,7 +155,28 @@ impl HttpState {
             if route.permission != Permission::AnyWorker {
                 caller.require_admitted(machine)?;
             }
-            check_route(machine, &caller.actor, route)
+            match caller.refused_key(machine) {
+                Some((user, key)) if !is_open_to_new_key(machine, route, &user, &key) => {
+                    Err(RequestFailure::forbidden(key.refusal(&user)))
+                }
+                _ => check_route(machine, &caller.actor, route),
+            }
         })
+    }
+}
+
+/// Returns whether a route serves a user whose TLS key is not admitted. Such a user may follow the request that admits
+/// it, or ask for a recovery. A signature is safe from anyone, because the signing key decides whose it is.
+fn is_open_to_new_key(machine: &Machine, route: &Route, user: &OperatorId, key: &TlsKey) -> bool {
+    match (route.method, route.path) {
+        ("get", "/v1/whoami" | "/v1/roster" | "/v1/rules/{id}") | ("post", "/v1/rules") => {
+            !user.is_service()
+        }
+        ("get", path) | (_, path @ "/v1/statements/{id}/signatures") => {
+            !user.is_service()
+                && path != "/v1/cluster/backup"
+                && machine.is_key_requested(user, key)
+        }
+        _ => false,
     }
 }

@@ -10,6 +10,7 @@ pub(super) async fn config(call: ApiCall) -> JsonResult<ClusterConfig> {
 }
 
 pub(super) async fn config_diff(call: ApiCall) -> JsonResult<Vec<Edit>> {
+    call.service.prepare_read(call.read_options()?).await?;
     call.service.config_diff(&call.caller, &call.body()?).map(Json)
 }
 

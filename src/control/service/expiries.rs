@@ -1,14 +1,9 @@
-//! Collects the expiry of every process's certificate, CAs and revocation lists, for `status`, and records that of
-//! the approvers' certificates.
+//! Collects the expiry of every process's certificate, CAs and revocation lists, for `status`.
 
 use crate::service::Service;
-use cryptorun_core::model::command::Command;
-use cryptorun_core::model::user_certificate::UserCertificate;
-use cryptorun_core::model::users::{Actor, OperatorId};
 use cryptorun_core::types::time::WallTime;
-use cryptorun_core::wire::{Credentials, Expiry, NodeCredentials, Presented};
+use cryptorun_core::wire::{Credentials, Expiry};
 use cryptorun_platform::https::{HttpsClient, HttpsRequest};
-use cryptorun_platform::identity::{IdentityClass, SpiffeId};
 use cryptorun_platform::{boxed, lock};
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
@@ -45,7 +40,6 @@ impl Expiries {
 pub(crate) async fn poll(service: Service, workers: HttpsClient) {
     loop {
         let nodes = service.certs().await.unwrap_or_default();
-        record_approvers(&service, &nodes).await;
         let mut found: Vec<(String, Vec<Expiry>)> = nodes
             .into_iter()
             .filter_map(|it| Some((format!("node in {}", it.region), it.credentials?.expiries)))
@@ -66,29 +60,4 @@ async fn worker_expiries(client: &HttpsClient, address: &str) -> Option<Vec<Expi
     let response =
         client.send(address, HttpsRequest::get("/v1/certs"), REQUEST_TIMEOUT).await.ok()?;
     Some(serde_json::from_slice::<Credentials>(&response.body).ok()?.expiries)
-}
-
-/// Records the certificate with which each approver last connected to any node, if this node is the leader.
-async fn record_approvers(service: &Service, nodes: &[NodeCredentials]) {
-    let peers = nodes.iter().filter_map(|it| it.credentials.as_ref()).flat_map(|it| &it.peers);
-    let mut seen: Vec<UserCertificate> = peers.filter_map(user_certificate).collect();
-    seen.sort_by_key(|it| it.seen_at);
-    let latest: BTreeMap<_, _> = seen.into_iter().map(|it| (it.user.clone(), it)).collect();
-    for certificate in latest.into_values().filter(|_| service.require_leader().is_ok()) {
-        let is_new = service.read_machine(|machine, _| {
-            machine.cluster().is_some() && machine.is_new_certificate(&certificate)
-        });
-        if is_new {
-            let (node, record) =
-                (Actor::Node(service.log().node()), Command::RecordCertificate(certificate));
-            // The next poll repeats a proposal that fails.
-            _ = service.propose(node, None, record).await;
-        }
-    }
-}
-
-fn user_certificate(Presented { id, certificate, at }: &Presented) -> Option<UserCertificate> {
-    let id = id.parse::<SpiffeId>().ok().filter(|it| it.class == IdentityClass::Person)?;
-    let (renew_from, until) = (certificate.renew_from?, certificate.until);
-    Some(UserCertificate { user: OperatorId(id.id), seen_at: *at, renew_from, until })
 }

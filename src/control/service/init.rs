@@ -52,6 +52,7 @@ impl Service {
         let initial = self.gather_voters(&node_addresses(&config)).await?;
         self.start_raft(&initial).await?;
         let accepted = self.submit_after_first_election(caller, initialize).await?;
+        self.record_certificates().await;
         tracing::info!(name = config.name, index = accepted.index, "cluster initialized");
         Ok(accepted)
     }

@@ -11,6 +11,7 @@ use cryptorun_core::controller::incident::LocalView;
 use cryptorun_core::model::record::{Request, RequestKey};
 use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::model::tls_key::describe_expiry;
 use cryptorun_core::model::users::OperatorId;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{
@@ -120,10 +121,17 @@ impl Service {
             status.expiring = self.state.expiries.warnings(context.wall);
             let renew = |line| format!("{line}: run `cryptorun pki renew` and install the bundles");
             status.todo.extend(status.expiring.iter().map(renew));
-            let certificates = machine.approver_certificates();
+            let due = machine.due_approver_certificates(context.wall);
             status.expiring_approvers =
-                certificates.filter_map(|it| it.certificate.warning(context.wall)).collect();
-            status.todo.extend_from_slice(&status.expiring_approvers);
+                due.map(|it| describe_expiry(&[it], context.wall)).collect();
+            let due = machine.due_certificates(context.wall);
+            let renew = || {
+                format!(
+                    "{}; see docs/runbooks/renew-certificates.md",
+                    describe_expiry(&due, context.wall)
+                )
+            };
+            status.todo.extend((!due.is_empty()).then(renew));
             status
         }))
     }
@@ -236,8 +244,17 @@ impl Service {
     }
 
     /// Handles `GET /v1/whoami`.
-    pub fn whoami(&self, caller: &Caller) -> WhoAmI {
-        self.read_machine(|machine, _| WhoAmI {
+    pub async fn whoami(&self, caller: &Caller, mut query: ReadQuery) -> ApiResult<WhoAmI> {
+        if self.cluster_id().is_none() {
+            query.consistency = Consistency::Stale;
+        }
+        let age = self.prepare_read(query).await?.age;
+        if query.consistency != Consistency::Stale {
+            self.record_certificates().await;
+            self.read_machine(|machine, _| caller.require_own_key(machine))?;
+        }
+        Ok(self.read_machine(|machine, _| WhoAmI {
+            local_age: (query.consistency == Consistency::Stale).then_some(age),
             spiffe: caller.spiffe.to_string(),
             wall: Some(self.deps().platform.clock.wall()),
             grants: caller.person(machine).map(|line| line.grants.clone()).unwrap_or_default(),
@@ -252,7 +269,7 @@ impl Service {
                 .filter(|rule| views::can_approve_rule(machine, rule, caller))
                 .map(|rule| rule.id)
                 .collect(),
-        })
+        }))
     }
 
     /// Returns the address and the path at which a worker serves the scope's journal.

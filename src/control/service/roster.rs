@@ -42,6 +42,7 @@ impl Service {
                     .collect(),
                 recoveries: recoveries.collect(),
                 worker_keys: machine.worker_keys().to_vec(),
+                certificates: machine.certificates().to_vec(),
             }
         }))
     }
@@ -54,6 +55,8 @@ impl Service {
         request: OfferKeyRequest,
     ) -> ApiResult<Accepted> {
         check_signing_key(&request.key)?;
+        // The first roster takes the TLS keys that are recorded by then.
+        self.record_certificates().await;
         self.submit(caller, key, Command::OfferKey(OfferKey { key: request.key })).await
     }
 

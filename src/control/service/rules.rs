@@ -16,6 +16,7 @@ use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::config::edit::Edit;
 use cryptorun_core::model::config::redacted::Secrets;
 use cryptorun_core::model::refusal::{Operation, Refusal};
+use cryptorun_core::model::roster::change::RosterChange;
 use cryptorun_core::model::rules::{RuleChange, RuleDiff, RuleId};
 use cryptorun_core::model::statement::ProposalId;
 use cryptorun_core::model::users::Role;
@@ -72,9 +73,19 @@ impl Service {
         &self,
         caller: &Caller,
         key: Option<&str>,
-        request: RuleRequest,
+        mut request: RuleRequest,
     ) -> ApiResult<Accepted> {
         self.require_leader()?;
+        if let Some((own, key)) = self.read_machine(|machine, _| caller.refused_key(machine)) {
+            match &mut request.change {
+                RuleAsked::Roster(RosterChange::Recover { lost, user, tls, .. })
+                    if *lost == own && *user == own =>
+                {
+                    *tls = Some(key)
+                }
+                _ => return Err(RequestFailure::forbidden(key.refusal(&own))),
+            }
+        }
         // The route also admits approvers, for changes of the roster. The checks below must tell them nothing, such as
         // whether a secret in an edit is right.
         if !matches!(request.change, RuleAsked::Roster(_)) {

@@ -88,11 +88,10 @@ impl Service {
         {
             lock(&self.state.outside_commits).asked_from_outside_at = Some(self.boot_time());
         }
-        let command = Command::OpenSession(OpenSession {
-            session: session.clone(),
-            region: RegionName::from(caller.spiffe.region.as_str()),
-            addresses: request.addresses,
-        });
+        let region = RegionName::from(caller.spiffe.region.as_str());
+        let open = OpenSession { session: session.clone(), region, addresses: request.addresses };
+        self.read_machine(|machine, _| machine.bar_duplicate(&open))?;
+        let command = Command::OpenSession(open);
         let Accepted { index, outcome } = self.submit(caller, None, command).await?;
         let renewed = renewed(outcome)?;
         // Timings are in the configuration, which this node may not have applied yet.

@@ -105,8 +105,14 @@ async fn risks_to_the_roster_show_in_metrics_and_in_every_users_status() {
     assert!(advises("user reinstate ana").await && advises("user invite ben").await);
 
     let key = PrivateKey::from_seed([7; 32]).public_key();
-    request(RosterChange::Recover { lost: "ana".into(), user: "ana".into(), key, unsigned: false })
-        .await;
+    request(RosterChange::Recover {
+        lost: "ana".into(),
+        user: "ana".into(),
+        key,
+        unsigned: false,
+        tls: None,
+    })
+    .await;
     assert_eq!(gauges(), [1.0, 1.0, 1.0]);
     assert!(advises("cryptorun replication deny R-3").await);
 }

@@ -108,10 +108,12 @@ const REFUSALS_PARAMETERS: &[QueryParameter] = &[
     ("group", false, "default: `global`"),
     ("since", false, "as `2025-01-01T00:00:00Z`; default: one day before `until`"),
     ("until", false, "the end of the window; default: now"),
+    ("consistency", false, "`linearizable` (default), `lease` or `stale`"),
 ];
 const WINDOW_PARAMETERS: &[QueryParameter] = &[
     ("since", true, "the earliest time, as `2025-01-01T00:00:00Z`"),
     ("until", true, "the latest time"),
+    ("consistency", false, "`linearizable` (default), `lease` or `stale`"),
 ];
 const RENEW_PARAMETERS: &[QueryParameter] = &[
     ("directed", false, "`directed` from the previous response; unchanged directives are omitted"),
@@ -139,6 +141,7 @@ const AUDIT_PARAMETERS: &[QueryParameter] = &[
     ("search", false, "words that must all occur in the entry, in any case; at most 200 bytes"),
     ("since", false, "the earliest time, as `2025-01-01T00:00:00Z`"),
     ("until", false, "the latest time"),
+    ("consistency", false, "`linearizable` (default), `lease` or `stale`"),
     ("consistency", false, "`linearizable` (default), `lease` or `stale`"),
 ];
 
@@ -268,7 +271,7 @@ fn route_schema(method: &str, path: &str) -> Option<RouteSchema> {
         ("post", "/v1/invitations/{guest}/certificate") => {
             change(add_schema::<wire::CertificateDelivery>)
         }
-        ("get", "/v1/whoami") => read(add_schema::<wire::WhoAmI>).with_query(&[]),
+        ("get", "/v1/whoami") => read(add_schema::<wire::WhoAmI>),
         ("get", "/v1/openapi.json") => read(any_object).with_query(&[]),
         _ => return None,
     })

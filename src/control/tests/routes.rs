@@ -185,3 +185,46 @@ async fn body_is_fully_read_before_an_error_response() {
         assert_eq!(seen, (4, 50), "{path}: a client that is still sending would miss the response");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn every_answer_without_a_quorum_states_its_age() {
+    let world = World::initialized().await;
+    world.log.lose_quorum(Some(Millis::secs(7)));
+    let query = "?tier=warm&target=us-west&scope=warm/global&since=2025-01-01T00:00:00Z&until=2025-01-01T00:01:00Z";
+    let mut local = 0;
+    for route in crate::routes::ROUTES
+        .iter()
+        .filter(|it| it.method == "get" && it.path != "/v1/openapi.json")
+    {
+        let id = if route.path.starts_with("/v1/rules") { "R-1" } else { "P-1" };
+        let values = [
+            ("{tier}", "warm"),
+            ("{group}", "global"),
+            ("{region}", EAST),
+            ("{id}", id),
+            ("{seq}", "1"),
+            ("{key}", "a"),
+            ("{guest}", "a"),
+        ];
+        let path = values
+            .iter()
+            .fold(route.path.to_owned(), |path, (name, value)| path.replace(name, value));
+        for (caller, option) in
+            [(person("ana"), ""), (person("ana"), "&consistency=stale"), (worker(EAST), "")]
+        {
+            let response = world.send(&caller, "GET", &format!("{path}{query}{option}"), "").await;
+            if response.status().is_success() {
+                assert_eq!(
+                    response
+                        .headers()
+                        .get("cryptorun-local-age")
+                        .unwrap_or_else(|| panic!("{path}")),
+                    "7000"
+                );
+                local += 1;
+            }
+        }
+    }
+    assert!(local > 20, "{local}");
+    assert_eq!(text(&world, "/v1/whoami").await.0, 503);
+}

@@ -23,7 +23,7 @@ use cryptorun_core::types::ssh::{PrivateKey, Signature, TEXT_BYTES_MAX};
 use cryptorun_core::wire::{
     Accepted, AddMemberRequest, InitRequest, OfferKeyRequest, OfferRosterRequest,
     OpenSessionRequest, Problem, RosterStatus, RuleAsked, RuleRequest, SignRequest,
-    StatementStatus, Status,
+    StatementStatus, Status, WhoAmI,
 };
 use serde_json::{Value, json};
 
@@ -89,7 +89,11 @@ async fn sign_as(
 }
 
 fn add_key(user: &str, key_name: &str) -> RuleAsked {
-    RuleAsked::Roster(RosterChange::AddKey { user: user.into(), key: key(key_name).public_key() })
+    RuleAsked::Roster(RosterChange::AddKey {
+        user: user.into(),
+        key: key(key_name).public_key(),
+        tls: None,
+    })
 }
 
 #[track_caller]
@@ -114,8 +118,8 @@ async fn new_cluster_begins_with_the_admins_key() {
 
     let accepted = world.service.init(&person("eve"), init(Some(key("eve").public_key()))).await;
     assert_eq!(accepted.unwrap().outcome, Outcome::Rule { id: RuleId(1), people_missing: 1 });
-    assert_eq!(world.service.whoami(&person("eve")).rules, [RuleId(1)]);
-    assert_eq!(world.service.whoami(&person("ana")).rules, []);
+    assert_eq!(world.get::<WhoAmI>("eve", "/v1/whoami").await.rules, [RuleId(1)]);
+    assert_eq!(world.get::<WhoAmI>("ana", "/v1/whoami").await.rules, []);
     sign(&world, "eve", ProposalId::Rule(RuleId(1))).await.unwrap();
     let roster: RosterStatus = world.get("ana", "/v1/roster").await;
     assert_eq!(roster.first_hash, Some(roster.entries[0].statement.hash()));
@@ -143,8 +147,11 @@ async fn only_users_with_a_key_are_asked_to_approve() {
     enable(world).await;
     let body = json!({ "tier": "warm", "to": WEST, "dry_run": false, "reason": "new disks" });
     assert_eq!(world.post::<Value>("ana", "/v1/promotions", &body.to_string()).await.0, 202);
-    let waiting = |user| world.service.whoami(&person(user)).waiting;
-    assert_eq!(["ana", "ben", "eve"].map(waiting), [vec![id], vec![], vec![id]]);
+    let waiting = async |user| world.get::<WhoAmI>(user, "/v1/whoami").await.waiting;
+    assert_eq!(
+        [waiting("ana").await, waiting("ben").await, waiting("eve").await],
+        [vec![id], vec![], vec![id]]
+    );
     let status: Status = world.get("ben", "/v1/status").await;
     let names_signers =
         |line: &String| line.starts_with("P-1 waits") && line.ends_with(": ana or eve");
@@ -153,7 +160,7 @@ async fn only_users_with_a_key_are_asked_to_approve() {
     assert_eq!((status, problem.name()), (403, "signature_required"));
 
     sign(world, "ana", ProposalId::Promotion(id)).await.unwrap();
-    assert_eq!(waiting("ana"), []);
+    assert_eq!(waiting("ana").await, []);
     let listed: Vec<StatementStatus> = world.get("eve", "/v1/statements").await;
     let [StatementStatus { signed_by, people_missing: 1, your_keys, .. }] = &listed[..] else {
         panic!("{listed:?}")
@@ -207,7 +214,7 @@ async fn suspended_user_can_only_sign_the_own_reinstatement() {
             "{path}: {problem:?}"
         );
     }
-    assert_eq!(world.service.whoami(&person("ana")).grants, []);
+    assert_eq!(world.get::<WhoAmI>("ana", "/v1/whoami").await.grants, []);
     let open = OpenSessionRequest {
         cluster_version: Some(CLUSTER_VERSION),
         boot: "0".repeat(16),
@@ -276,8 +283,11 @@ async fn member_change_without_a_permit_is_refused_and_audited() {
 async fn guest_can_use_and_read_only_its_own_invitation() {
     let world = signed_world().await;
     let (service, guest) = (&world.service, caller("service", EAST, GUEST));
-    let join =
-        || Join { key: key("ben").public_key(), certificate_request: "a request".to_owned() };
+    let join = || Join {
+        key: key("ben").public_key(),
+        certificate_request: "a request".to_owned(),
+        tls: None,
+    };
     let index = world.log.machine().1;
     assert_refused(service.join(&guest, None, GUEST, join()).await, "invalid", "expired");
     assert_eq!(world.log.machine().1, index, "a guest without an invitation reached the log");
@@ -315,7 +325,7 @@ async fn oversized_values_do_not_reach_the_log() {
         recovers: None,
         unsigned: false,
     };
-    let join = Join { key: key("ben").public_key(), certificate_request: long.clone() };
+    let join = Join { key: key("ben").public_key(), certificate_request: long.clone(), tls: None };
     for result in [
         service.sign(&eve, None, ProposalId::Rule(RuleId(1)), signature).await.map(drop),
         service.invite(&eve, None, invite).await.map(drop),
@@ -359,7 +369,11 @@ async fn backup_carries_the_roster_and_workers_return_the_later_entries() {
     let offer = OfferRosterRequest { entries: latest.entries.clone() };
     restored.service.offer_roster(&worker(EAST), offer).await.unwrap();
     assert_eq!(restored.get::<RosterStatus>("ana", "/v1/roster").await.entries, latest.entries);
-    assert_eq!(restored.service.whoami(&person("ben")).rules.len(), 1, "ben can sign the restore");
+    assert_eq!(
+        restored.get::<WhoAmI>("ben", "/v1/whoami").await.rules.len(),
+        1,
+        "ben can sign the restore"
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -11,7 +11,7 @@ use crate::model::config::CLUSTER_VERSION;
 use crate::model::plan::Step;
 use crate::model::promotion::{Promotion, PromotionId, State};
 use crate::model::reconcile::Order;
-use crate::model::roster::moves::MoveProof;
+use crate::model::roster::moves::{EndedStatement, MoveProof};
 use crate::model::scope::{Epoch, PartitionWrites, Phase, Reservation, Scope, ScopeId};
 use crate::model::session::{Session, SessionKey, WorkerAddresses};
 use crate::types::position::Position;
@@ -66,6 +66,9 @@ pub struct Directive {
     /// The proof of the scope's latest move, which a worker verifies before it accepts the last epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proof: Option<MoveProof>,
+    /// The signed statements that must prove no further move.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ended_statements: Vec<EndedStatement>,
 }
 
 impl Directive {
@@ -88,6 +91,7 @@ impl Directive {
             retention: None,
             roster: None,
             proof: None,
+            ended_statements: Vec::new(),
         }
     }
 
@@ -212,6 +216,7 @@ pub fn directives_for_session(machine: &Machine, key: &SessionKey) -> Vec<Direct
                     .copied(),
                 roster: machine.roster().map(|roster| roster.number),
                 proof: machine.move_proof(&scope.id).cloned(),
+                ended_statements: scope.ended_statements.clone(),
             }
         })
         .collect()

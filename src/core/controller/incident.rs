@@ -18,6 +18,7 @@ mod subject;
 mod tests;
 
 use crate::model::diagnosis::IncidentCause;
+use crate::model::tls_key::{SeenCertificate, describe_expiry};
 pub use action::{remedy, worker_advice};
 pub use recoveries::Recoveries;
 
@@ -216,7 +217,38 @@ impl Group<'_> {
     fn has_effect(&self) -> bool {
         !self.effects.is_empty()
             || self.is_control_plane_failure()
+            || self.is_danger()
             || matches!(self.cause, Cause::UnlistedWorker(_))
+    }
+
+    /// Returns whether the fault pages before users notice it.
+    fn is_danger(&self) -> bool {
+        match self.cause {
+            Cause::CertificatesDue(_, is_urgent) => is_urgent,
+            Cause::Diagnosed(found) => {
+                found.confirmed && matches!(found.class, Class::DuplicateWorker { .. })
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns the expired certificates that explain why the processes of this group do not respond.
+    fn expired_certificates<'m>(
+        &self,
+        machine: &'m Machine,
+        now: WallTime,
+    ) -> Vec<&'m SeenCertificate> {
+        let has_application = self.effects.iter().any(|it| it.scope.id.is_application());
+        let explains = |it: &SeenCertificate| match it.user.is_process() {
+            true => {
+                self.root_class() == Some(&Class::IsolatedSelf)
+                    || it.region() == self.region.as_ref()
+            }
+            false => has_application && machine.is_candidate(&it.user),
+        };
+        let mut due = machine.due_certificates(now);
+        due.retain(|it| it.until <= now && explains(it));
+        due
     }
 
     /// Returns the effect that stands for a group whose cause is unknown.
@@ -232,7 +264,7 @@ impl Group<'_> {
 
     /// Returns the incident's severity, and whether it has lasted long enough to act on.
     fn urgency(&self, machine: &Machine) -> (Severity, bool) {
-        if self.is_control_plane_failure() || self.is_outage(machine) {
+        if self.is_control_plane_failure() || self.is_danger() || self.is_outage(machine) {
             return (Severity::Page, true);
         }
         let own = match self.cause {
@@ -296,6 +328,7 @@ impl Group<'_> {
             Cause::Node(_, NodeCondition::DiskSlow) => IncidentCause::NodeDiskSlow,
             Cause::SlowCommits => IncidentCause::CommitsSlow,
             Cause::RosterIncomplete => IncidentCause::RosterIncomplete,
+            Cause::CertificatesDue(..) => IncidentCause::CertificatesDue,
             Cause::Restore => IncidentCause::RestoreWaiting,
             Cause::DrillFailed(..) => IncidentCause::DrillFailed,
             Cause::UnlistedWorker(_) => IncidentCause::UnlistedWorker,
@@ -319,13 +352,20 @@ impl Group<'_> {
             _ => self.duration().max(recorded.unwrap_or_default()),
         };
         let scopes = self.scopes(machine);
-        let (action, command) = action::next_action(machine, self, &scopes, local);
+        let headline = headline::headline(machine, self, local);
+        let (headline, (action, command)) = match &self.expired_certificates(machine, local.wall)[..]
+        {
+            [] => (headline, action::next_action(machine, self, &scopes, local)),
+            expired => {
+                (format!("{headline}: {}", describe_expiry(expired, local.wall)), action::renew())
+            }
+        };
         ActiveIncident {
             subject: self.subject.clone(),
             cause: self.incident_cause(),
             severity,
             confirmed,
-            headline: headline::headline(machine, self, local),
+            headline,
             effect: impact::describe(machine, self, local.wall),
             action,
             command,

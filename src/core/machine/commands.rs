@@ -98,6 +98,7 @@ impl Machine {
             incarnation: 0,
             config,
             awaits_roster: false,
+            awaits_new_keys: false,
         });
         self.clock.next_promotion = 1;
         self.clock.next_review = 1;

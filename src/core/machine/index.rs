@@ -8,7 +8,7 @@
 
 use super::{
     Machine, audit::AuditState, forks::ForksState, leases::LeasesState, notify::NotifyState,
-    promotions::PromotionsState, roster::RosterState, rules::RulesState,
+    promotions::PromotionsState, rules::RulesState,
 };
 use crate::machine::lease_expiry;
 use crate::machine::notify::due;
@@ -410,7 +410,7 @@ impl Machine {
                 changes: rules.map(|rule| (rule.id, rule.clone())).collect(),
                 preferred_leader_regions: self.rules.preferred_leader_regions.clone(),
             },
-            roster: RosterState { user_certificates: Vec::new(), ..self.roster.clone() },
+            roster: self.roster.clone(),
             forks: ForksState {
                 reviews: self.open_reviews().map(|review| (review.id, review.clone())).collect(),
                 reconciliations: self.forks.reconciliations.clone(),

@@ -55,7 +55,7 @@ impl Machine {
                 non_empty(&self.roster.lost_signatures).map(RecordRef::LostSignatures)
             }
             RecordKey::UserCertificates => {
-                non_empty(&self.roster.user_certificates).map(RecordRef::UserCertificates)
+                non_empty(&self.roster.certificates).map(RecordRef::UserCertificates)
             }
             RecordKey::Job(scope) => self.leases.job_runs.get(scope).map(RecordRef::Job),
             RecordKey::Universe(scope, venue) => {
@@ -172,7 +172,7 @@ impl Machine {
             Record::Drill(it) => drop(self.planned.drills.insert(it.plan.scope.clone(), it)),
             Record::WorkerKeys(keys) => self.roster.worker_keys = keys,
             Record::LostSignatures(lost) => self.roster.lost_signatures = lost,
-            Record::UserCertificates(certificates) => self.roster.user_certificates = certificates,
+            Record::UserCertificates(certificates) => self.roster.certificates = certificates,
             Record::Job(it) => drop(self.leases.job_runs.insert(it.scope.clone(), it)),
             Record::Universe(it) => {
                 drop(self.market.universes.insert((it.scope.clone(), it.venue.clone()), it));

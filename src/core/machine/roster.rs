@@ -5,12 +5,12 @@ pub(super) mod changes;
 mod enrollment;
 pub(super) mod signatures;
 mod statements;
-mod user_certificates;
+pub(super) mod tls_keys;
 pub(super) mod worker_keys;
 
 use crate::machine::roster::signatures::SigningState;
 use crate::model::statement::LostSignatures;
-use crate::model::user_certificate::RecordedCertificate;
+use crate::model::tls_key::RecordedCertificate;
 use crate::model::worker_key::WorkerKey;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,5 +19,5 @@ pub(super) struct RosterState {
     /// In the order of their last offers.
     pub(super) worker_keys: Vec<WorkerKey>,
     pub(super) lost_signatures: Vec<LostSignatures>,
-    pub(super) user_certificates: Vec<RecordedCertificate>,
+    pub(super) certificates: Vec<RecordedCertificate>,
 }

@@ -225,11 +225,10 @@ impl Machine {
                 self.adopt(context, rule);
                 self.record_all_proofs(context, rule.id);
             }
-            // The roster's entry is in the statement, and a permit is the applied rule change itself.
-            RuleDiff::Roster(_)
-            | RuleDiff::Members(_)
-            | RuleDiff::Data(_)
-            | RuleDiff::ClusterVersion { .. } => {}
+            // The roster's entry is in the statement.
+            RuleDiff::Roster(change) => self.remove_tls_keys(context, change),
+            // A permit is the applied rule change itself.
+            RuleDiff::Members(_) | RuleDiff::Data(_) | RuleDiff::ClusterVersion { .. } => {}
             RuleDiff::Drain { region, span } => self.begin_drain(context, rule, region, *span),
             RuleDiff::Switchover { scope, to, at } => {
                 self.add_scheduled(context, rule, (scope, to, *at))

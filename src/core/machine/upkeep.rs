@@ -96,6 +96,7 @@ impl Machine {
             now >= lease_expiry::session_expires(session, &timing)
                 && !self.index.holds_any_lease(&session.key)
                 && self.session_blocking(session).is_none()
+                && !self.is_recent_duplicate(session)
         };
         let removable = self.leases.sessions.values().filter(is_removable);
         for key in removable.map(|session| session.key.clone()).collect::<Vec<_>>() {
@@ -112,6 +113,7 @@ impl Machine {
         self.forget_statements(context);
         self.forget_invitations(context);
         self.forget_worker_keys(context);
+        self.forget_certificates(context);
         while self.promotions.all.len() > MAX_PROMOTIONS_KEPT {
             let Some((&id, _)) = self.promotions.all.iter().find(|(_, p)| !p.is_open()) else {
                 break;

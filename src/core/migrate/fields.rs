@@ -13,13 +13,13 @@ pub(super) fn upgrade(layout: &str, fields: &mut Map<String, Value>) {
     let text = |field: &str| fields.get(field).and_then(Value::as_str).unwrap_or_default();
     let (field, value) = match layout {
         "ScopeReport" => return upgrade_report(fields),
-        "Cluster"
-            if fields
-                .get("version")
-                .and_then(Value::as_u64)
-                .is_some_and(|it| it < SIGNING_FROM) =>
-        {
-            ("awaits_roster", json!(true))
+        "Cluster" if !fields.contains_key("awaits_new_keys") => {
+            let version = fields.get("version").and_then(Value::as_u64);
+            fields.insert(
+                "awaits_roster".to_owned(),
+                json!(version.is_some_and(|it| it < SIGNING_FROM)),
+            );
+            ("awaits_new_keys", json!(true))
         }
         "Scope" => match fields.get("kept_until").and_then(Value::as_u64) {
             Some(u64::MAX) => ("kept_until", json!("next_run")),

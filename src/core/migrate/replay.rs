@@ -157,6 +157,7 @@ impl Replay {
         // The first version that the audit log names is the one at which the cluster began.
         let first_version =
             known.iter().chain(&replayed_audit).find(|it| it.action == "cluster_version");
+        cluster.awaits_new_keys = true;
         cluster.awaits_roster = first_version
             .is_none_or(|it| it.subject.parse().is_ok_and(|it: u64| it < fields::SIGNING_FROM));
         let mut marks = machine.audit_marks().to_vec();

@@ -20,9 +20,9 @@ use crate::model::restore::{NodeAddress, Restore};
 use crate::model::rules::{self, RuleId};
 use crate::model::scope::{ScopeId, Withheld};
 use crate::model::session::{SessionKey, WorkerAddresses};
+use crate::model::tls_key::SeenCertificate;
 use crate::model::trade_comparison::ComparedTrades;
 use crate::model::universe::UniverseChange;
-use crate::model::user_certificate::UserCertificate;
 use crate::model::users::Actor;
 use crate::types::codec::put;
 use crate::types::position::{Hash, Position};
@@ -156,7 +156,7 @@ pub enum Command {
     /// Records a worker's own key, and the TLS key that it uses.
     OfferWorkerKey(OfferWorkerKey),
     /// Records the certificate with which an approver has connected.
-    RecordCertificate(UserCertificate),
+    RecordCertificate(SeenCertificate),
     /// Works like `Renew`, with only the changes of the report.
     RenewChanges(renewal::RenewChanges),
 }

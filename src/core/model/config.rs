@@ -170,6 +170,9 @@ pub struct Cluster {
     /// Whether the cluster was created before signed approvals existed, so that their absence is no one's choice.
     #[serde(default)]
     pub awaits_roster: bool,
+    /// Whether the workers still have keys from an earlier release, of which the deployment's folder had copies.
+    #[serde(default)]
+    pub awaits_new_keys: bool,
 }
 
 /// The version of this program's rules and formats. Programs of different cluster versions refuse each other.

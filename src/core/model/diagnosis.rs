@@ -195,7 +195,8 @@ causes! {
     NodeRestored "node_restored", NodeBehind "node_behind", NodeWiped "node_wiped", NodeDiskSlow "node_disk_slow",
     NodeDiskHung "node_disk_hung", CommitsSlow "commits_slow", NodesDiverged "nodes_diverged",
     RestoreWaiting "restore_waiting", JobFailed "job_failed", DrillFailed "drill_failed",
-    UnlistedWorker "unlisted_worker", RosterIncomplete "roster_incomplete", Unknown "unknown",
+    UnlistedWorker "unlisted_worker", RosterIncomplete "roster_incomplete", CertificatesDue "certificates_due",
+    Unknown "unknown",
 }
 
 impl fmt::Display for IncidentCause {

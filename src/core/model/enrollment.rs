@@ -2,6 +2,7 @@
 
 use crate::model::rules::RuleId;
 use crate::model::statement::SignedStatement;
+use crate::model::tls_key::TlsKey;
 use crate::model::users::OperatorId;
 use crate::types::ssh::PublicKey;
 use crate::types::time::{Millis, Stamp};
@@ -50,6 +51,9 @@ pub struct Join {
     pub key: PublicKey,
     /// The signing request for the user's TLS certificate, in PEM.
     pub certificate_request: String,
+    /// The key of that request, and the region in the invitation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls: Option<TlsKey>,
 }
 
 /// An invitation and its progress.

@@ -196,6 +196,8 @@ pub enum NoticeEvent {
     SignAgain,
     /// An approver's certificate expires soon.
     RenewalDue,
+    /// A user or service has connected with its first TLS key, or with one that the roster lacks.
+    UnknownKey,
     /// The target that gets this notice was removed.
     Removed,
 }
@@ -228,6 +230,7 @@ impl NoticeEvent {
             Self::UnlistedWorker => "unlisted_worker",
             Self::SignAgain => "sign_again",
             Self::RenewalDue => "renewal_due",
+            Self::UnknownKey => "unknown_key",
             Self::Removed => "removed",
         }
     }

@@ -2,6 +2,7 @@
 
 use crate::model::notify::OnSilence;
 use crate::model::promotion::PromotionId;
+use crate::model::roster::moves::EndedStatement;
 use crate::model::session::SessionKey;
 use crate::types::name::Name;
 use crate::types::parse::ParseError;
@@ -376,6 +377,9 @@ pub struct Scope {
     pub lease: Option<Lease>,
     /// The highest token ever reserved.
     pub highest: Token,
+    /// The latest signed statements that could move this scope and have ended, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ended_statements: Vec<EndedStatement>,
     /// The last [`HISTORY_MAX`] epochs, oldest first.
     pub history: Vec<Epoch>,
     /// The token that is reserved but not yet granted, if any.
@@ -446,6 +450,7 @@ impl Scope {
             assignment_version: 1,
             lease: None,
             highest: Token::NONE,
+            ended_statements: Vec::new(),
             history: Vec::new(),
             reservation: None,
             moving: None,

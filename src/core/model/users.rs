@@ -1,8 +1,10 @@
 //! Users, their roles, and the actors that submit commands.
 
+use crate::model::application::ServiceGrants;
 use crate::model::revocation::RevokedCertificate;
 use crate::model::scope::{ScopeId, Tier};
 use crate::model::statement::SignedStatement;
+use crate::model::tls_key::BoundKeys;
 use crate::model::worker_key::TlsKeyProofs;
 use crate::types::parse::ParseError;
 use crate::types::region::RegionName;
@@ -32,6 +34,13 @@ impl OperatorId {
 
     pub fn of_service(name: &str) -> Self {
         Self(format!("{SERVICE_PREFIX}{name}"))
+    }
+
+    /// Returns whether this is a service that an application scope names.
+    pub fn is_among(&self, services: &ServiceGrants) -> bool {
+        self.0
+            .strip_prefix(SERVICE_PREFIX)
+            .is_some_and(|name| services.values().any(|it| it.contains(name)))
     }
 
     pub fn is_service(&self) -> bool {
@@ -156,6 +165,9 @@ pub struct PeopleTable {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, Vec<crate::model::worker_key::TlsKeyProof>>))]
     pub workers: TlsKeyProofs,
+    /// The keys with which users and services may connect; absent while every certificate of the CA counts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls_keys: Option<BoundKeys>,
 }
 
 /// Looks up an actor in the table of users.

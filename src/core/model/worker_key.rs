@@ -22,6 +22,9 @@ pub struct TlsKeyProof {
     /// The BLAKE3 hash of the certificate's SubjectPublicKeyInfo.
     pub tls_key: Hash,
     pub signature: Signature,
+    /// Whether the signing key follows from a TLS key that the worker's host has created. It is not signed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_enrolled: bool,
 }
 
 /// The proofs of each worker, by its name, such as `us-east-1/w1`.
@@ -42,11 +45,23 @@ pub struct WorkerKey {
     pub since: Stamp,
     /// The time of the last offer.
     pub seen: Stamp,
+    /// Whether the key is known not to be one that an earlier release kept in the deployment's folder.
+    #[serde(default)]
+    pub is_new: bool,
+}
+
+impl WorkerKey {
+    /// Returns whether both keys were last offered by one process. A worker with a new TLS key also offers the key that
+    /// follows from it, as the successor of its own.
+    pub fn shares_process_with(&self, other: &Self) -> bool {
+        let tls_key = |it: &Self| it.proofs.last().map(|proof| proof.tls_key);
+        self.worker == other.worker && tls_key(self) == tls_key(other)
+    }
 }
 
 impl TlsKeyProof {
     pub fn new(key: &PrivateKey, worker: &str, tls_key: Hash) -> Self {
-        Self { tls_key, signature: key.sign(&statement(worker, tls_key).0) }
+        Self { tls_key, signature: key.sign(&statement(worker, tls_key).0), is_enrolled: false }
     }
 
     /// Returns the key that has signed this proof for a worker.

@@ -1,6 +1,7 @@
 //! API types for the certificates that each process presents and trusts.
 
 use crate::model::revocation::RevokedCertificate;
+use crate::types::position::Hash;
 use crate::types::region::RegionName;
 use crate::types::time::{Millis, WallTime};
 use serde::{Deserialize, Serialize};
@@ -69,18 +70,23 @@ impl Expiry {
 }
 
 /// A summary of a certificate.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct CertificateSeen {
     /// The certificate's serial number in hex.
     pub serial: String,
-    /// The first digits of the signing key's identifier.
+    /// The BLAKE3 hash of the certificate's SubjectPublicKeyInfo.
+    #[serde(default)]
+    pub key: Hash,
+    /// The first digits of the key identifier of the CA at the end of the certificate's chain.
     pub authority: String,
-    /// The end of the certificate's validity.
+    /// The same for the CA that signed the certificate itself.
+    #[serde(default)]
+    pub issuer: String,
+    /// The first expiry in the certificate's chain.
     pub until: WallTime,
     /// The time from which warnings are given.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub renew_from: Option<WallTime>,
+    pub renew_from: WallTime,
 }
 
 /// A trusted CA.

@@ -4,6 +4,7 @@ use crate::model::enrollment::Invitation;
 use crate::model::roster::Roster;
 use crate::model::rules::{RuleChange, RuleId};
 use crate::model::statement::{ProposalId, Purpose, SignedStatement, Statement};
+use crate::model::tls_key::RecordedCertificate;
 use crate::model::users::OperatorId;
 use crate::model::worker_key::WorkerKey;
 use crate::types::position::Hash;
@@ -32,6 +33,9 @@ pub struct RosterStatus {
     /// The keys that workers have offered, listed or not, in the order of their last offers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub worker_keys: Vec<WorkerKey>,
+    /// The certificates with which users, services, nodes and workers have connected.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub certificates: Vec<RecordedCertificate>,
 }
 
 /// A recovery from lost keys that any approver can still deny.

@@ -160,7 +160,8 @@ pub(super) async fn enroll_users(lab: &Lab, users: &DemoUsers, workers: usize) -
     .await?;
     for user in USERS.into_iter().skip(1) {
         let key = lab.signing_key(user)?.public_key();
-        change_roster(lab, users, RosterChange::AddKey { user: user.into(), key }).await?;
+        change_roster(lab, users, RosterChange::AddKey { user: user.into(), key, tls: None })
+            .await?;
     }
     Ok(first)
 }
@@ -169,8 +170,10 @@ pub(super) async fn enroll_users(lab: &Lab, users: &DemoUsers, workers: usize) -
 #[boxed]
 pub(super) async fn forge_approval(lab: &Lab, request: ProposalId) -> Result<String> {
     match lab.impersonate_ben()?.approve_unsigned(request).await {
-        Err(OperatorError::Refused(problem)) if problem.name() == "signature_required" => {
-            Ok(problem.detail)
+        Err(OperatorError::Refused(problem))
+            if ["forbidden", "signature_required"].contains(&problem.name()) =>
+        {
+            Ok(problem.detail.split(';').next().unwrap_or_default().to_owned())
         }
         Err(other) => Err(other.into()),
         Ok(_) => fail(format!("a new certificate in ben's name approved {request}")),

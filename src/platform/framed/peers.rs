@@ -14,10 +14,14 @@ use tracing::{info, warn};
 
 use crate::backoff::Backoff;
 use crate::lock;
-use crate::net::{CallError, Duplex, Peers};
+use crate::net::{CallError, Duplex, Peer, Peers};
 use crate::random::Random;
 use crate::spawn::Spawn;
-use crate::tls::{ClientTls, Expect, Protocol, TlsStore, error_chain, refused_by_peer};
+use crate::tls::{
+    ClientTls, DialError, Expect, Protocol, TlsIo, TlsStore, error_chain, refused_by_peer,
+    server_key,
+};
+use cryptorun_core::types::position::Hash;
 
 use super::FramedTiming;
 use super::mux::{ConnectionRole, Mux};
@@ -25,6 +29,9 @@ use super::wire::{FrameReader, FrameType};
 
 /// How long in-flight calls may take to finish on a connection that is being replaced.
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The least time between two connections that only look for a peer's key.
+const CALLBACK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A peer's addresses and the identity that it must present.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,6 +91,42 @@ struct PeerConnectionSlot {
     target: PeerTarget,
     state: watch::Receiver<State>,
     stop: CancellationToken,
+    dialer: Arc<Dialer>,
+}
+
+/// Connects to one peer's addresses, and remembers the key that has answered there.
+struct Dialer {
+    tls: ClientTls,
+    addrs: Vec<String>,
+    key: Mutex<Option<Hash>>,
+    /// When the peer may next be called back.
+    next_callback: tokio::sync::Mutex<Instant>,
+}
+
+impl Dialer {
+    async fn dial(&self, addr: &str, within: Duration) -> Result<TlsIo, DialError> {
+        self.tls.dial(addr, within).await.inspect(|io| *lock(&self.key) = server_key(io))
+    }
+
+    async fn finds(&self, peer: &Peer, within: Duration) -> bool {
+        let is_known = || *lock(&self.key) == Some(peer.tls_key);
+        if is_known() {
+            return true;
+        }
+        let mut next = self.next_callback.lock().await;
+        if !is_known() && Instant::now() >= *next {
+            *next = Instant::now() + CALLBACK_INTERVAL;
+            for addr in &self.addrs {
+                if self.dial(addr, within).await.is_ok() {
+                    break;
+                }
+            }
+            if !is_known() {
+                warn!(peer = %peer.id, from = %peer.addr, "ignoring a peer whose key does not answer at its address");
+            }
+        }
+        is_known()
+    }
 }
 
 impl Drop for PeerConnectionSlot {
@@ -133,10 +176,15 @@ impl FramedPeers {
         expect.id = target.id.clone().or(expect.id);
         let (state_tx, state) = watch::channel(State::Connecting);
         let stop = CancellationToken::new();
+        let dialer = Arc::new(Dialer {
+            tls: self.tls.client(expect, Protocol::Framed),
+            addrs: target.addrs.clone(),
+            key: Mutex::default(),
+            next_callback: Instant::now().into(),
+        });
         let connector = Connector {
             peer_id,
-            addrs: target.addrs.clone(),
-            tls: self.tls.client(expect, Protocol::Framed),
+            dialer: Arc::clone(&dialer),
             timing: self.timing,
             spawn: Arc::clone(&self.spawn),
             state: state_tx,
@@ -145,7 +193,15 @@ impl FramedPeers {
         let (first, max) = self.timing.retry;
         let backoff = Backoff::new(first, max, Arc::clone(&self.random));
         self.spawn.spawn("framed-connect", Box::pin(connector.run(backoff)));
-        slots.insert(peer_id, PeerConnectionSlot { target, state, stop });
+        slots.insert(peer_id, PeerConnectionSlot { target, state, stop, dialer });
+    }
+
+    /// Returns whether a caller's key is the one that answers at its address, or `None` if it is no known peer.
+    pub(super) async fn is_at_its_address(&self, peer: &Peer) -> Option<bool> {
+        let is_named =
+            |it: &&Arc<Dialer>| it.tls.expect().check(&peer.id.trust_domain, &peer.id).is_ok();
+        let dialer = lock(&self.slots).values().map(|it| &it.dialer).find(is_named).cloned()?;
+        Some(dialer.finds(peer, self.timing.dial).await)
     }
 
     pub fn status(&self) -> BTreeMap<u64, PeerStatus> {
@@ -204,8 +260,7 @@ impl Peers for FramedPeers {
 /// Background task that keeps one peer connected.
 struct Connector {
     peer_id: u64,
-    addrs: Vec<String>,
-    tls: ClientTls,
+    dialer: Arc<Dialer>,
     timing: FramedTiming,
     spawn: Arc<dyn Spawn>,
     state: watch::Sender<State>,
@@ -227,11 +282,11 @@ impl Connector {
 
     async fn keep_connected(&self, backoff: &mut Backoff) {
         let number = self.peer_id;
-        let mut reloads = self.tls.store().changes();
+        let (addrs, mut reloads) = (&self.dialer.addrs, self.dialer.tls.store().changes());
         let mut at = 0;
         loop {
             reloads.mark_unchanged();
-            let Some(addr) = self.addrs.get(at % self.addrs.len().max(1)) else { return };
+            let Some(addr) = addrs.get(at % addrs.len().max(1)) else { return };
             match self.connect(addr).await.map_err(|error| error.to_string()) {
                 Ok(mux) => {
                     let since = Instant::now();
@@ -284,7 +339,7 @@ impl Connector {
         let within = self.timing.dial;
         let deadline = Instant::now() + within;
         let io =
-            self.tls.dial(addr, within).await.map_err(|e| io::Error::other(error_chain(&e)))?;
+            self.dialer.dial(addr, within).await.map_err(|e| io::Error::other(error_chain(&e)))?;
         let (read, write) = tokio::io::split(io);
         let mut reader = FrameReader::new(read);
         let cause = match timeout_at(deadline, reader.next()).await {

@@ -392,3 +392,31 @@ async fn queued_frames_are_batched_into_few_writes() {
     assert!(writes <= 8, "200 frames took {writes} writes");
     assert!(counted.bytes.load(Ordering::SeqCst) >= 200 * super::wire::HEADER_BYTES);
 }
+
+#[tokio::test]
+async fn caller_is_a_member_only_with_the_key_that_answers_at_its_address() {
+    let (pki, stop) = (TestPki::new(), CancellationToken::new());
+    let member = pki.store(IdentityClass::Node, "n2");
+    let port = crate::testkit::listen_for_nodes(&member, ListenerLimits::default()).await;
+    let targets = [(2, PeerTarget::named(port.addr().to_string(), "us-east-1", "n2"))].into();
+    tokio::spawn(serve_framed(port, Arc::new(TestService::default()), stop.clone()));
+    let (own, random) = (pki.store(IdentityClass::Node, "n1"), Arc::new(SeededRandom::new(1)));
+    let peers = FramedPeers::new(
+        &own,
+        Expect::nodes(CLUSTER),
+        targets,
+        FramedTiming::default(),
+        Arc::new(TokioSpawn),
+        random,
+    );
+    for (name, expected) in [("n2", Some(false)), ("n9", None)] {
+        let forged = pki
+            .store_with_leaf("forged", &pki.leaf(&crate::testkit::id(IdentityClass::Node, name)));
+        for (store, expected) in [(&forged, expected), (&member, Some(true))] {
+            let caller =
+                Peer { tls_key: *store.own_key().borrow(), ..Peer::named(ANY_PORT, store.id()) };
+            assert_eq!(peers.is_at_its_address(&caller).await, expected, "{name}");
+        }
+    }
+    stop.cancel();
+}

@@ -4,13 +4,13 @@
 //! signed earlier stay valid.
 
 use super::{
-    Authority, PkiError, Validity, authority_params, generate_serial, leaf_params, replace,
-    set_validity, subject_alt_names_for,
+    Authority, PkiError, Validity, authority_params, generate_serial, leaf_params, read_key,
+    replace, set_validity, subject_alt_names_for,
 };
 use crate::identity::SpiffeId;
 use crate::pem::{PemBlocks, PemError};
 use crate::tls::{host_names, spiffe_of};
-use rcgen::{KeyPair, SubjectPublicKeyInfo};
+use rcgen::SubjectPublicKeyInfo;
 use rustls::pki_types::CertificateDer;
 use std::path::Path;
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -23,25 +23,34 @@ pub struct IssuedCertificate {
     pub hosts: Vec<String>,
     pub serial: Vec<u8>,
     pub public_key: Vec<u8>,
+    pub from_unix_s: u64,
     pub until_unix_s: u64,
+    /// Whether it may issue certificates to further CAs, such as enrollments.
+    pub may_delegate: bool,
 }
 
 impl IssuedCertificate {
     /// Reads the first certificate in a file.
     pub fn read(path: &Path) -> Result<Self, PkiError> {
         let certificates = PemBlocks::read(path)?.certificates;
-        let parse = |der: &CertificateDer<'_>| {
-            let (_, parsed) = X509Certificate::from_der(der).ok()?;
-            Some(Self {
-                id: spiffe_of(der).ok(),
-                hosts: host_names(der),
-                serial: parsed.raw_serial().to_vec(),
-                public_key: parsed.public_key().raw.to_vec(),
-                until_unix_s: u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0),
-            })
-        };
         let empty = || PemError::Empty { path: path.to_owned(), what: "certificate" }.into();
-        certificates.first().and_then(parse).ok_or_else(empty)
+        certificates.first().and_then(Self::parse).ok_or_else(empty)
+    }
+
+    pub(super) fn parse(der: &CertificateDer<'_>) -> Option<Self> {
+        let (_, parsed) = X509Certificate::from_der(der).ok()?;
+        let (validity, constraints) =
+            (parsed.validity(), parsed.basic_constraints().ok().flatten());
+        Some(Self {
+            id: spiffe_of(der).ok(),
+            hosts: host_names(der),
+            serial: parsed.raw_serial().to_vec(),
+            public_key: parsed.public_key().raw.to_vec(),
+            from_unix_s: u64::try_from(validity.not_before.timestamp()).unwrap_or(0),
+            until_unix_s: u64::try_from(validity.not_after.timestamp()).unwrap_or(0),
+            may_delegate: constraints
+                .is_some_and(|it| it.value.ca && it.value.path_len_constraint != Some(0)),
+        })
     }
 }
 
@@ -78,9 +87,6 @@ impl Authority {
 
 /// Returns a signing request in PEM for the key in a file.
 pub fn request_with_key(key: &Path, id: &SpiffeId, hosts: &[&str]) -> Result<String, PkiError> {
-    let keys = PemBlocks::read(key)?.keys;
-    let first =
-        keys.first().ok_or(PemError::Empty { path: key.to_owned(), what: "private key" })?;
     let params = leaf_params(id, subject_alt_names_for(hosts)?)?;
-    Ok(params.serialize_request(&KeyPair::try_from(first)?)?.pem()?)
+    Ok(params.serialize_request(&read_key(key)?)?.pem()?)
 }

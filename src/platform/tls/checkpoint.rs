@@ -14,7 +14,8 @@ use webpki::{EndEntityCert, KeyUsage, anchor_from_trusted_cert};
 use crate::identity::{IdentityClass, SpiffeId};
 use crate::pem::PemBlocks;
 
-use super::{TlsStore, error_chain, spiffe_of};
+use super::verify::spiffe_of_chain;
+use super::{TlsStore, error_chain};
 
 /// Domain separation prefix. The messages signed in a TLS handshake never start with it.
 const CONTEXT: &[u8] = b"cryptorun, not TLS\n";
@@ -80,7 +81,7 @@ pub fn signer(signed: &Signed, ca: &Path) -> Result<SpiffeId, SignatureError> {
     let usage = KeyUsage::client_auth();
     cert.verify_for_usage(algorithms().all, &anchors, rest, then, usage, None, None)
         .map_err(|error| SignatureError::Untrusted { path, why: error.to_string() })?;
-    let id = spiffe_of(leaf).map_err(|error| unread(error.text))?;
+    let id = spiffe_of_chain(leaf, rest).map_err(|error| unread(error.text))?;
     if id.class != IdentityClass::Node {
         return Err(SignatureError::NotANode(id.to_string()));
     }

@@ -18,9 +18,10 @@ use x509_parser::prelude::{
     ASN1Time, CertificateRevocationList, FromDer, X509Certificate, X509Extension,
 };
 
-use super::TlsStore;
+use super::{TlsStore, spiffe_of};
 use crate::clock::{Clock as _, SystemClock};
 use crate::lock;
+use cryptorun_core::types::position::Hash;
 
 /// Maximum peers remembered. The least recently seen peer is evicted first.
 const PEERS_MAX: usize = 1024;
@@ -29,48 +30,55 @@ const KEY_DIGITS: usize = 8;
 /// Placeholder for a missing key identifier.
 const UNKNOWN_ID: &str = "-";
 
-/// The latest certificate presented by each peer, keyed by identity.
+/// The latest certificate that was presented for each identity and key.
 #[derive(Default)]
-pub(super) struct PeerCertificates(Mutex<BTreeMap<String, Presented>>);
+pub(super) struct PeerCertificates(Mutex<BTreeMap<(String, Hash), Presented>>);
 
-impl PeerCertificates {
+impl TlsStore {
     /// Records a peer's certificate after a successful handshake, as client or server.
-    pub fn record(&self, id: String, leaf: &CertificateDer<'_>) {
-        let Some(certificate) = describe_certificate(leaf) else { return };
-        let at = SystemClock.wall();
-        let mut known = lock(&self.0);
-        if known.len() >= PEERS_MAX
-            && !known.contains_key(&id)
-            && let Some(oldest) = known.values().min_by_key(|p| p.at).map(|p| p.id.clone())
+    pub(super) fn record_peer(&self, chain: &[CertificateDer<'_>]) {
+        let id = chain.first().and_then(|leaf| spiffe_of(leaf).ok());
+        let described = describe_chain(chain, &self.current.load().trusted_cas);
+        let Some((id, certificate)) = id.map(|it| it.to_string()).zip(described) else { return };
+        let mut known = lock(&self.peer_certificates.0);
+        known.insert(
+            (id.clone(), certificate.key),
+            Presented { id, certificate, at: SystemClock.wall() },
+        );
+        if known.len() > PEERS_MAX
+            && let Some(oldest) = known.iter().min_by_key(|it| it.1.at).map(|it| it.0.clone())
         {
             known.remove(&oldest);
         }
-        known.insert(id.clone(), Presented { id, certificate, at });
     }
 
-    fn list(&self) -> Vec<Presented> {
-        lock(&self.0).values().cloned().collect()
+    /// Returns the latest certificate of each identity and key that has connected, oldest first.
+    pub fn presented(&self) -> Vec<Presented> {
+        let mut all: Vec<_> = lock(&self.peer_certificates.0).values().cloned().collect();
+        all.sort_by_key(|it| it.at);
+        all
     }
-}
 
-impl TlsStore {
+    /// Returns this process's own certificate.
+    pub fn presents(&self) -> Option<Presented> {
+        let material = self.current.load();
+        let certificate = describe_chain(&material.certified_key.cert, &material.trusted_cas)?;
+        Some(Presented { id: material.id.to_string(), certificate, at: SystemClock.wall() })
+    }
+
     /// Returns a report of this process's certificate, its trusted CAs and its peers' certificates.
     pub fn credentials(&self) -> Credentials {
         let material = self.current.load();
-        let unreadable = || CertificateSeen {
-            serial: UNKNOWN_ID.into(),
-            authority: UNKNOWN_ID.into(),
-            until: WallTime(0),
-            renew_from: None,
-        };
+        let latest: BTreeMap<_, _> =
+            self.presented().into_iter().map(|it| (it.id.clone(), it)).collect();
         Credentials {
             process: material.id.to_string(),
             wall: SystemClock.wall(),
-            presents: material.leaf().and_then(describe_certificate).unwrap_or_else(unreadable),
+            presents: self.presents().map(|it| it.certificate).unwrap_or_default(),
             trusts: material.trusted_cas.iter().filter_map(describe_authority).collect(),
             revocations: material.crls.iter().filter_map(describe_revocations).collect(),
             not_taken: lock(&self.last_load_attempt).error.clone(),
-            peers: self.peer_certificates.list(),
+            peers: latest.into_values().collect(),
             expiries: self.expiries(),
             revoked: material.revoked.all().into_iter().take(REVOCATIONS_MAX).collect(),
             replicated_revocations: material.revoked.replicated.len() as u64,
@@ -82,11 +90,11 @@ impl TlsStore {
     pub fn expiries(&self) -> Vec<Expiry> {
         let material = self.current.load();
         let of = |kind: &str, der: &CertificateDer<'_>| {
-            let (_, parsed) = X509Certificate::from_der(der).ok()?;
-            let validity = parsed.validity();
-            Some(Expiry::new(kind, wall_time(validity.not_before), wall_time(validity.not_after)))
+            Some(expiry_of(kind, &X509Certificate::from_der(der).ok()?.1))
         };
-        let intermediates = material.certified_key.cert.iter().skip(1).filter(|der| is_ca(der));
+        let intermediates = material.certified_key.cert.iter().skip(1);
+        // An enrollment expires with the certificate.
+        let intermediates = intermediates.filter(|der| is_ca(der) && spiffe_of(der).is_err());
         let authorities =
             material.trusted_cas.iter().chain(intermediates).filter_map(|der| of("ca", der));
         // For each CA, only the revocation list that expires last counts.
@@ -120,26 +128,60 @@ fn is_ca(der: &CertificateDer<'_>) -> bool {
     X509Certificate::from_der(der).is_ok_and(|(_, parsed)| parsed.is_ca())
 }
 
-fn describe_certificate(leaf: &CertificateDer<'_>) -> Option<CertificateSeen> {
-    let (_, parsed) = X509Certificate::from_der(leaf).ok()?;
-    let [from, until] = [parsed.validity().not_before, parsed.validity().not_after].map(wall_time);
-    Some(CertificateSeen {
-        serial: hex(parsed.raw_serial()),
-        authority: issuer_key_id(parsed.extensions()),
-        until,
-        renew_from: Some(Expiry::new("certificate", from, until).renew_from),
-    })
+/// Describes a chain's first certificate, following its issuers up to a trusted CA.
+fn describe_chain(
+    chain: &[CertificateDer<'_>],
+    trusted: &[CertificateDer<'_>],
+) -> Option<CertificateSeen> {
+    let (_, leaf) = X509Certificate::from_der(chain.first()?).ok()?;
+    let (mut unused, trusted) = (parse_all(chain.get(1..)?), parse_all(trusted));
+    let (serial, key) = (hex(leaf.raw_serial()), Hash::of(leaf.public_key().raw));
+    let mut issuer = issuer_key_id(leaf.extensions());
+    let (mut expiries, mut last) = (vec![expiry_of("certificate", &leaf)], leaf);
+    let authority = loop {
+        let has_issued = |by: &X509Certificate<'_>| by.subject().as_raw() == last.issuer().as_raw();
+        let named = issuer_key_id(last.extensions());
+        if let Some(root) = trusted
+            .iter()
+            .filter(|it| has_issued(it))
+            .max_by_key(|it| (own_key_id(it) == named, it.validity().not_after))
+        {
+            expiries.push(expiry_of("ca", root));
+            break own_key_id(root);
+        }
+        let Some(at) = unused.iter().position(has_issued) else { break named };
+        last = unused.swap_remove(at);
+        expiries.push(expiry_of("ca", &last));
+    };
+    if issuer == UNKNOWN_ID {
+        issuer.clone_from(&authority);
+    }
+    let Expiry { until, renew_from, .. } = expiries.into_iter().min_by_key(|it| it.until)?;
+    Some(CertificateSeen { serial, key, authority, issuer, until, renew_from })
+}
+
+fn parse_all<'a>(all: &'a [CertificateDer<'_>]) -> Vec<X509Certificate<'a>> {
+    all.iter().filter_map(|der| Some(X509Certificate::from_der(der).ok()?.1)).collect()
+}
+
+fn expiry_of(kind: &str, certificate: &X509Certificate<'_>) -> Expiry {
+    let validity = certificate.validity();
+    Expiry::new(kind, wall_time(validity.not_before), wall_time(validity.not_after))
+}
+
+fn own_key_id(ca: &X509Certificate<'_>) -> String {
+    let key = ca.extensions().iter().find_map(|extension| match extension.parsed_extension() {
+        ParsedExtension::SubjectKeyIdentifier(id) => Some(short_key_id(id.0)),
+        _ => None,
+    });
+    key.unwrap_or_else(|| UNKNOWN_ID.to_owned())
 }
 
 fn describe_authority(root: &CertificateDer<'static>) -> Option<TrustedAuthority> {
     let (_, parsed) = X509Certificate::from_der(root).ok()?;
-    let key = parsed.extensions().iter().find_map(|extension| match extension.parsed_extension() {
-        ParsedExtension::SubjectKeyIdentifier(id) => Some(short_key_id(id.0)),
-        _ => None,
-    });
     let name = parsed.subject().iter_common_name().find_map(|name| name.as_str().ok());
     Some(TrustedAuthority {
-        authority: key.unwrap_or_else(|| UNKNOWN_ID.to_owned()),
+        authority: own_key_id(&parsed),
         name: name.unwrap_or_default().to_owned(),
         until: wall_time(parsed.validity().not_after),
     })

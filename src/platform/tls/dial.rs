@@ -131,12 +131,8 @@ impl ClientTls {
             Ok(stream) => {
                 let agreed = stream.get_ref().1.alpn_protocol().map(<[u8]>::to_vec);
                 if agreed == Some(self.protocol.alpn()) {
-                    if let Some(leaf) =
-                        stream.get_ref().1.peer_certificates().and_then(<[_]>::first)
-                        && let Ok(id) = spiffe_of(leaf)
-                    {
-                        self.store.peer_certificates.record(id.to_string(), leaf);
-                    }
+                    self.store
+                        .record_peer(stream.get_ref().1.peer_certificates().unwrap_or_default());
                     return Ok((stream, Arc::clone(&built.built_from)));
                 }
                 let detail = OTHER_PROTOCOL.to_owned();
@@ -224,7 +220,7 @@ impl ServerTls {
             refusals.record(Reason::NoCertificate, addr, "no identity after the handshake");
             return None;
         };
-        self.store.peer_certificates.record(id.to_string(), leaf);
+        self.store.record_peer(&chain);
         let (serial, tls_key) = (serial_of(leaf).map(Arc::from), key_hash(leaf));
         let peer = Peer { addr, id: Arc::new(id), serial, tls_key };
         Some(Accepted {

@@ -67,6 +67,8 @@ pub enum TlsError {
     NotValid { cert: PathBuf, why: String },
     #[error("certificate {path} is for {found}, this process is {current}: restart it to change")]
     OtherIdentity { path: PathBuf, found: Box<SpiffeId>, current: Box<SpiffeId> },
+    #[error("the key and the certificate cannot be created: {0}")]
+    Enrollment(String),
     #[error("tls cannot be configured")]
     Config(#[from] rustls::Error),
 }
@@ -77,7 +79,9 @@ pub(super) struct Fingerprint(Vec<Option<(u64, u64, i64, i64)>>);
 
 impl Fingerprint {
     pub fn of(files: &TlsFiles) -> Self {
-        let paths = [&files.cert, &files.key, &files.ca].into_iter().chain(&files.crl);
+        let enrollment = files.enrollment();
+        let paths =
+            [&files.cert, &files.key, &files.ca].into_iter().chain(&files.crl).chain(&enrollment);
         let state = |m: std::fs::Metadata| (m.ino(), m.len(), m.mtime(), m.mtime_nsec());
         Self(paths.map(|path| path.metadata().ok().map(state)).collect())
     }

@@ -16,6 +16,7 @@ use super::*;
 use crate::identity::IdentityClass;
 use crate::testkit::{CLUSTER, TestPki, id, listen_for_nodes, one_hour_validity};
 
+mod enrollment;
 mod revoked;
 
 /// A PKCS#1 key from `openssl genrsa -traditional`. The test issues its certificate.

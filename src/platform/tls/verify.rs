@@ -48,6 +48,21 @@ pub fn spiffe_of(cert: &CertificateDer<'_>) -> Result<SpiffeId, Mismatch> {
     }
 }
 
+/// Returns the identity of a chain. An enrollment is a CA for one identity, so any in the chain must name the same.
+pub(super) fn spiffe_of_chain(
+    leaf: &CertificateDer<'_>,
+    intermediates: &[CertificateDer<'_>],
+) -> Result<SpiffeId, Mismatch> {
+    let id = spiffe_of(leaf)?;
+    match intermediates.iter().filter_map(|it| spiffe_of(it).ok()).find(|it| *it != id) {
+        Some(other) => Err(Mismatch {
+            reason: Reason::WrongId,
+            text: format!("peer is {id}, certified by {other}"),
+        }),
+        None => Ok(id),
+    }
+}
+
 pub(super) fn not_after_unix_s(cert: &CertificateDer<'_>) -> Result<u64, Mismatch> {
     let (_, parsed) = X509Certificate::from_der(cert)
         .map_err(|_| Mismatch { reason: Reason::WrongId, text: "certificate is damaged".into() })?;
@@ -94,7 +109,11 @@ pub(super) struct IdentityCheck {
 }
 
 impl IdentityCheck {
-    fn check(&self, cert: &CertificateDer<'_>) -> Result<(), rustls::Error> {
+    fn check(
+        &self,
+        cert: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+    ) -> Result<(), rustls::Error> {
         let check = |id: SpiffeId| {
             self.expect.check(&self.trust_domain, &id)?;
             let admitted = self.workers.as_ref().filter(|_| id.class == IdentityClass::Worker);
@@ -106,7 +125,7 @@ impl IdentityCheck {
             let text = format!("peer is {id}, with a key that the roster does not admit");
             Err(Mismatch { reason: Reason::WrongId, text })
         };
-        spiffe_of(cert)
+        spiffe_of_chain(cert, intermediates)
             .and_then(check)
             .map_err(|mismatch| CertificateError::Other(OtherError(Arc::new(mismatch))).into())
     }
@@ -157,7 +176,7 @@ impl ClientCertVerifier for ClientVerifier {
         }
         let verified = verified.map_err(map_bad_signature_to_unknown_issuer).and_then(|verified| {
             self.revoked.check(end_entity, intermediates, now, KeyUsage::client_auth())?;
-            self.identity.check(end_entity).map(|()| verified)
+            self.identity.check(end_entity, intermediates).map(|()| verified)
         });
         verified.inspect_err(|error| {
             self.refusals.record_denial(DeniedLogin::refused(error, end_entity))
@@ -245,7 +264,7 @@ impl ServerCertVerifier for ServerVerifier {
             }
         }
         self.revoked.check(end_entity, intermediates, now, KeyUsage::server_auth())?;
-        self.identity.check(end_entity)?;
+        self.identity.check(end_entity, intermediates)?;
         Ok(ServerCertVerified::assertion())
     }
 

@@ -98,8 +98,9 @@ fn describe(roster: &Roster) -> Vec<String> {
     lines.extend(
         roster.rules.iter().map(|(id, rule)| format!("rule: {id} {}", describe_rule(rule))),
     );
-    let listed =
-        written.lines().filter(|(key, _)| ["complete", "keyless", "service"].contains(key));
+    let listed = written
+        .lines()
+        .filter(|(key, _)| ["complete", "keyless", "service", "tls key"].contains(key));
     lines.extend(listed.map(|(key, value)| format!("{key}: {value}")));
     let workers = roster.listed.iter().flat_map(|it| &it.workers);
     lines.extend(workers.map(|(name, key)| format!("worker: {name} {}", key.fingerprint())));

@@ -199,9 +199,13 @@ fn implied_entry(current: Option<&Roster>, change: &RuleDiff, next: &Roster) -> 
         {
             implied.listed.clone_from(listed);
         }
-        (Some(own), Some(listed)) if takes_workers => own.workers.clone_from(&listed.workers),
+        (Some(own), Some(listed)) if takes_workers => {
+            own.workers.clone_from(&listed.workers);
+            own.tls_keys.clone_from(&listed.tls_keys);
+        }
         _ => {}
     }
+    implied.prune_tls_keys();
     implied
 }
 
@@ -230,7 +234,16 @@ fn apply_roster_change(roster: &mut Roster, change: &RosterChange, next: &Roster
     };
     match change {
         RosterChange::Start { keys } => keys.iter().for_each(|(user, key)| add(user, key)),
-        RosterChange::Found { user, key } | RosterChange::AddKey { user, key } => add(user, key),
+        RosterChange::Found { user, key } => add(user, key),
+        RosterChange::AddKey { user, key, tls } => {
+            add(user, key);
+            roster.add_tls_keys(user, tls.clone());
+        }
+        RosterChange::Admit { workers, tls_keys } => {
+            roster.listed.iter_mut().for_each(|it| it.workers.extend(workers.clone()));
+            tls_keys.iter().for_each(|(user, keys)| roster.add_tls_keys(user, keys.clone()));
+        }
+        RosterChange::RemoveTlsKey { user, key } => roster.remove_tls_key(user, *key),
         RosterChange::RemoveKey { user, key } => {
             roster.users.entry(user.clone()).or_default().keys.remove(key);
             roster.quorum = next.quorum;
@@ -240,7 +253,8 @@ fn apply_roster_change(roster: &mut Roster, change: &RosterChange, next: &Roster
             roster.suspended.insert(user.clone(), by.clone());
         }
         RosterChange::Reinstate { user } => drop(roster.suspended.remove(user)),
-        RosterChange::Recover { lost, user, key, .. } => {
+        RosterChange::Recover { lost, user, key, tls, .. } => {
+            roster.recover_tls_key(lost, user, tls.as_ref());
             let roles = roster.users.remove(lost).unwrap_or_default().roles;
             roster.suspended.remove(lost);
             roster.remove_keyless(user);

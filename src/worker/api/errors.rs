@@ -22,7 +22,7 @@ impl IntoResponse for ErrorResponse {
 impl From<Denied> for ErrorResponse {
     fn from(denied: Denied) -> Self {
         let (status, kind) = match denied {
-            Denied::Role { .. } | Denied::NotAUser(_) => (403, "not_allowed"),
+            Denied::Role { .. } | Denied::NotAUser(_) | Denied::Key { .. } => (403, "not_allowed"),
             Denied::Residency { .. } => (403, "residency"),
             Denied::NoUserTable(_) | Denied::ResidencyNotKnownYet { .. } => (503, "not_ready"),
         };

@@ -38,8 +38,10 @@ pub(super) async fn guard(
     request: Request,
     next: Next,
 ) -> Response {
-    match api.access.check_role(&peer.id, users::Role::Reader, None) {
-        Err(denied @ Denied::Role { .. }) => ErrorResponse::from(denied).into_response(),
+    match api.access.check_role(&peer, users::Role::Reader, None) {
+        Err(denied @ (Denied::Role { .. } | Denied::Key { .. } | Denied::NotAUser(_))) => {
+            ErrorResponse::from(denied).into_response()
+        }
         _ => next.run(request).await,
     }
 }

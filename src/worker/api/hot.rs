@@ -59,7 +59,7 @@ pub(super) fn readable_stream(
 ) -> ApiResult<StreamView> {
     let view = api.hot.read(&source, None, limit);
     let view = view.ok_or_else(|| unknown_source_error(api, peer, &source))?;
-    api.hot.check_residency(&source, &peer.id.region)?;
+    api.hot.check_residency(&source, api.access.region_of(peer))?;
     Ok(view)
 }
 

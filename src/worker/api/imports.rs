@@ -278,7 +278,8 @@ async fn compare_with_stored<R: FileRows>(
         Ok(Ok((groups, left_out)))
     };
     api.run_on_read_pool(compare).await?.map_err(|(name, found)| {
-        let is_readable = api.access.check_residency(cold.sink.scope(), &peer.id.region).is_ok();
+        let is_readable =
+            api.access.check_residency(cold.sink.scope(), api.access.region_of(peer)).is_ok();
         let text = if is_readable { found.to_string() } else { found.without_values().to_string() };
         problem(409, "contradicts_venue", format!("{name}: {text}"))
     })

@@ -160,7 +160,7 @@ impl WorkerApi {
                 cold: cold.ok(),
                 with_fork: false,
             }
-            .for_reader(peer.id.region == self.region.as_str())),
+            .for_reader(self.access.region_of(peer) == self.region.as_str())),
             (_, Ok(cold)) => Ok(ReadableScopes {
                 main: cold.clone(),
                 warm: None,

@@ -17,6 +17,7 @@ use cryptorun_archive::import::batch::BYTES_MAX;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::model::scope::Tier::{self, Cold, Hot, Warm};
 use cryptorun_core::model::users::Role::{self, Admin, Operator, Reader};
+use cryptorun_platform::identity::IdentityClass;
 use cryptorun_platform::net::Peer;
 use std::time::Duration;
 
@@ -104,7 +105,9 @@ async fn guard(
 ) -> Response {
     // Permissions apply to whole tiers, so checking the tier's `global` scope is enough.
     let scope = tier.map(|tier| ScopeId::new(tier, "global"));
-    if let Err(denied) = api.access.check_role(&peer.id, role, scope.as_ref()) {
+    // Nodes watch the expiry of the workers' certificates.
+    let is_watching = peer.id.class == IdentityClass::Node && request.uri().path() == "/v1/certs";
+    if !is_watching && let Err(denied) = api.access.check_role(&peer, role, scope.as_ref()) {
         tracing::debug!(who = %peer.id, path = request.uri().path(), why = %denied, "request rejected");
         return ErrorResponse::from(denied).into_response();
     }

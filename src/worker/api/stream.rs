@@ -68,7 +68,10 @@ impl Subscription {
     async fn step(mut self) -> Option<(Vec<Event>, Self)> {
         loop {
             self.api.check_tier(&self.peer, Tier::Hot).ok()?;
-            self.api.hot.check_residency(&self.source, &self.peer.id.region).ok()?;
+            self.api
+                .hot
+                .check_residency(&self.source, self.api.access.region_of(&self.peer))
+                .ok()?;
             let in_memory = |next| self.api.hot.trades_from_offset(&self.source, next);
             let mut events = match self.next_offset.and_then(in_memory) {
                 Some((mut trades, next)) => {

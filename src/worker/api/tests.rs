@@ -221,7 +221,7 @@ async fn every_route_applies_the_role_tier_and_region_of_a_grant() {
         let (reads, is_warm) =
             (route.role == Role::Reader, route.tier.is_none_or(|tier| tier == Tier::Warm));
         for (who, is_allowed) in [
-            (id(IdentityClass::Node, "1"), reads),
+            (id(IdentityClass::Node, "1"), route.path == "/v1/certs"),
             (id(IdentityClass::Worker, "w2"), reads),
             (user("eve"), false),
             (user("reader"), reads),

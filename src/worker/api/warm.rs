@@ -67,7 +67,7 @@ pub(super) async fn candles(
         wait_for_position(&handle.sink, min, wait).await?;
     }
     let limit = q.limit.unwrap_or(DEFAULT_ROW_LIMIT).min(ROWS_MAX);
-    let is_local = peer.id.region == api.region.as_str();
+    let is_local = api.access.region_of(&peer) == api.region.as_str();
     let ServedMinutes { rows, previous, withheld_us, position, proven_to, other_sources } =
         minutes::latest(&api, candles, &source, from..to, limit, is_local).await?;
     if !other_sources.is_empty() {

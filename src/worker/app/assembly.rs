@@ -128,8 +128,11 @@ impl Worker {
         for scope in settings.scopes.keys() {
             opened.insert(scope.clone(), store::open_with(platform, &stores, scope, region)?);
         }
-        let identity =
-            WorkerIdentity::load(&*platform.disk, worker_name(region.as_str(), &id), tls);
+        let identity = WorkerIdentity::load(
+            Arc::clone(&platform.disk),
+            worker_name(region.as_str(), &id),
+            tls,
+        );
         let roster = restore_roster(settings, platform)?;
         let session = restore_session(platform, &roster);
         let overrides = settings.peers.iter().map(|(name, at)| (name.clone(), at.data.clone()));

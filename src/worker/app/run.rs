@@ -17,8 +17,6 @@ use crate::tiers::venues::NetworkVenues;
 use cryptorun_client::session::control::{Caller, HttpsControl};
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
-use cryptorun_platform::Platform;
-use cryptorun_platform::boxed;
 use cryptorun_platform::disk::DiskLock;
 use cryptorun_platform::framed::{self, FramedPeers, serve_framed};
 use cryptorun_platform::https::HttpsClient;
@@ -27,8 +25,8 @@ use cryptorun_platform::listener::{ListenError, ListenerLimits, MtlsListener, Pl
 use cryptorun_platform::metrics::Metrics;
 use cryptorun_platform::segments::{Owner, WriterMode};
 use cryptorun_platform::shutdown::Shutdown;
-use cryptorun_platform::systemd;
 use cryptorun_platform::tls::{Expect, Protocol, TlsError, TlsStore, error_chain};
+use cryptorun_platform::{Platform, boxed, systemd};
 use futures_util::future::join;
 use std::collections::BTreeMap;
 use std::io;
@@ -108,7 +106,7 @@ pub async fn run(
     platform: Platform,
     shutdown: Shutdown,
 ) -> Result<WorkerStopReason, WorkerError> {
-    let tls = TlsStore::load(settings.tls.clone())?;
+    let tls = TlsStore::enroll_and_load(settings.tls.clone())?;
     let id = tls.id();
     if id.class != IdentityClass::Worker || id.region != settings.region.as_str() {
         let region = settings.region.clone();
@@ -154,7 +152,7 @@ pub async fn run(
     tracing::info!(region = %settings.region, "worker is up");
     systemd::ready();
 
-    let can_start = || Ok(TlsStore::load(read_worker(&file)?.tls).map(drop)?);
+    let can_start = || Ok(TlsStore::enroll_and_load(read_worker(&file)?.tls).map(drop)?);
     let ended = tokio::select! {
         () = shutdown.draining() => Ok(WorkerStopReason::ShutdownRequested),
         () = wait_for_reload(reload_after, &can_start) => {
@@ -241,7 +239,11 @@ fn environment(
         venues: Arc::new(venues.map_err(|error| WorkerError::Venue(error.to_string()))?),
         instance: instance_id(&settings.data),
         cores: cryptorun_platform::spawn::cores(),
-        tls: TlsIdentity { secret: tls.key_secret(), key: tls.own_key() },
+        tls: TlsIdentity {
+            secret: tls.key_secret(),
+            is_enrolled: tls.is_enrolled(),
+            key: tls.own_key(),
+        },
         id: id.id,
         metrics,
     })

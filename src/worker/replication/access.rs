@@ -7,15 +7,19 @@
 //! 1. While the cluster is unreachable, its last known state applies, also across a restart ([`persist_user_table`]). A
 //!    worker that has never reached the cluster serves nothing to users and services.
 //! 2. Before a scope's first directive, its data is not served outside the worker's own region.
-//! 3. Nodes and workers may read, and do nothing else.
+//! 3. Workers may read, and do nothing else. Nodes get no rows.
+//! 4. While the roster binds TLS keys, a certificate gives a user's roles only with that user's key, and a region only
+//!    if the roster lists the key in that region.
 
 use crate::storage::save_json;
 use cryptorun_client::session::state::{KnownPeople, SessionState};
 use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::model::tls_key::{NO_REGION, TlsKey};
 use cryptorun_core::model::users::{Actor, OperatorId, Role, lookup_actor};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::disk::Disk;
-use cryptorun_platform::identity::{IdentityClass, SpiffeId};
+use cryptorun_platform::identity::IdentityClass;
+use cryptorun_platform::net::Peer;
 use cryptorun_platform::tls::TlsStore;
 use cryptorun_platform::{Platform, boxed};
 use futures_util::future::BoxFuture;
@@ -32,6 +36,8 @@ const SAVE_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Stands for the region of a destination whose settings name none. No resident row may go there.
 pub const UNDECLARED_REGION: &str = "an undeclared region";
+
+const UNCONFIRMED_REGION: &str = "no region that the roster confirms";
 
 /// Decides which clients may access this worker's data.
 pub struct Access {
@@ -55,8 +61,10 @@ pub enum Denied {
         _0.as_deref().unwrap_or("it has just started")
     )]
     NoUserTable(Option<String>),
-    #[error("{0} is not a user: a node's or worker's certificate may only read")]
+    #[error("{0} is not a user: a worker's certificate may only read, and a node's gets no data")]
     NotAUser(String),
+    #[error("{}", key.refusal(user))]
+    Key { user: OperatorId, key: TlsKey },
     #[error("{scope} stays in {home}; you are in {from}")]
     Residency { scope: ScopeId, home: RegionName, from: String },
     #[error("{scope}: the cluster has not sent its residency yet; you are in {from}")]
@@ -73,27 +81,33 @@ impl Access {
     }
 
     /// Checks that a client has the reader role, in general or for one scope.
-    pub fn check_read(&self, who: &SpiffeId, scope: Option<&ScopeId>) -> Result<(), Denied> {
+    pub fn check_read(&self, who: &Peer, scope: Option<&ScopeId>) -> Result<(), Denied> {
         self.check_role(who, Role::Reader, scope)
     }
 
     /// Checks that a client has at least `role` on this worker.
     pub fn check_role(
         &self,
-        who: &SpiffeId,
+        peer: &Peer,
         role: Role,
         scope: Option<&ScopeId>,
     ) -> Result<(), Denied> {
-        let who = match who.class {
-            IdentityClass::Node | IdentityClass::Worker if role == Role::Reader => return Ok(()),
+        let who = match peer.id.class {
+            IdentityClass::Worker if role == Role::Reader => return Ok(()),
             IdentityClass::Node | IdentityClass::Worker => {
-                return Err(Denied::NotAUser(who.to_string()));
+                return Err(Denied::NotAUser(peer.id.to_string()));
             }
-            IdentityClass::Person => Actor::Person(OperatorId(who.id.clone())),
-            IdentityClass::Service => Actor::Service(who.id.clone()),
+            IdentityClass::Person => Actor::Person(OperatorId(peer.id.id.clone())),
+            IdentityClass::Service => Actor::Service(peer.id.id.clone()),
         };
         match self.session.people() {
             Some(known) => {
+                if let Some((bound, (user, key))) =
+                    known.table.tls_keys.as_ref().zip(peer.user_key())
+                    && !bound.admits(&user, &key)
+                {
+                    return Err(Denied::Key { user, key });
+                }
                 let user = lookup_actor(&known.table.people, &who);
                 // As on the control nodes, a permission that is limited to a region restricts where the user may make
                 // changes, not what the user may read.
@@ -102,6 +116,15 @@ impl Access {
                 if is_allowed { Ok(()) } else { Err(Denied::Role { who, role }) }
             }
             None => Err(Denied::NoUserTable(self.session.trouble())),
+        }
+    }
+
+    /// Returns the region in which a client counts as reading.
+    pub fn region_of<'a>(&self, peer: &'a Peer) -> &'a str {
+        let known = self.session.people().filter(|_| peer.id.region != NO_REGION);
+        match known.as_ref().and_then(|it| it.table.tls_keys.as_ref()).zip(peer.user_key()) {
+            Some((bound, (user, key))) if !bound.is_signed(&user, &key) => UNCONFIRMED_REGION,
+            _ => &peer.id.region,
         }
     }
 

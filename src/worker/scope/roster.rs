@@ -191,13 +191,16 @@ impl RosterGuard {
             return Some(("the cluster has not sent the roster in worker.yaml".to_owned(), None));
         }
         pinned.chain.current()?;
+        pinned.note_ended(scope, &directive.ended_statements);
         let (epoch, proof) = (directive.epochs.last(), directive.proof.as_ref());
         let claim =
             Claim { epoch: epoch.cloned(), proof: proof.cloned(), chain: pinned.chain.last_hash() };
         if let Some(known) = refusals.get(scope).filter(|it| it.failed.as_ref() == Some(&claim)) {
             return Some((known.reason.clone(), Some(claim)));
         }
-        if let Err(error) = pinned.check_epoch(scope, epoch, directive.roster.unwrap_or(0), proof) {
+        let checked = pinned.check_epoch(scope, epoch, directive.roster.unwrap_or(0), proof);
+        pinned.note_ended(scope, &directive.ended_statements);
+        if let Err(error) = checked {
             let to = epoch.map_or(&self.region, |epoch| &epoch.region);
             return Some((format!("the move to {to} is refused: {error}"), Some(claim)));
         }

@@ -36,6 +36,8 @@ async fn rotate_all_certificates(world: &World) -> Result {
         .with_path("LOST", "pki/eve")
         .with("DOMAIN", TRUST_DOMAIN)
         .with("CLUSTER", CLUSTER);
+    // A name that has never connected would take any key.
+    world.users.eve.run_cli(&["whoami"]).await?;
     let first = certificate_serials(world).await?;
     book.follow(&["Renew one certificate"]).await?;
     let second = certificate_serials(world).await?;

@@ -8,6 +8,7 @@ use cryptorun_core::model::roster::change::RosterChange;
 use cryptorun_core::model::statement::{ProposalId, Statement};
 use cryptorun_core::types::ssh::Signature;
 use cryptorun_lab::demo::REGIONS;
+use cryptorun_lab::demo::operator::Operator;
 use cryptorun_lab::demo::signing::{change_roster, generate_key};
 use cryptorun_lab::probe::{OrFail, Result, ensure};
 use cryptorun_platform::identity::IdentityClass;
@@ -19,10 +20,11 @@ const BAD_SIGNATURE: &str = "bad_signature";
 pub async fn run(world: &World) -> Result {
     new_certificate(world).await?;
     replayed_signatures(world).await?;
-    two_keys(world).await?;
+    let relay = world.lab.issue_client(IdentityClass::Service, RELAY, RELAY)?;
+    two_keys(world, &relay).await?;
     operator_request(world).await?;
     remove_voter(world).await?;
-    removed_user(world).await
+    removed_user(world, &relay).await
 }
 
 /// Requests a switchover as ana and runs `attempts`, after which it must still wait with only ana's approval.
@@ -47,9 +49,21 @@ async fn check_waits_with(world: &World, name: &str, id: PromotionId, approver: 
 }
 
 async fn new_certificate(world: &World) -> Result {
-    let (forger, key) = (world.lab.impersonate_ben()?, generate_key());
+    let impostor = world.lab.impersonate_ben()?;
+    with_request(world, async |request| {
+        check_refused(
+            world,
+            "a new certificate in ben's name",
+            "forbidden",
+            impostor.approve_unsigned(request),
+        )
+        .await;
+        Ok(())
+    })
+    .await?;
+    let (forger, key) = (&world.users.ben, generate_key());
     let attempts = async |request: ProposalId| {
-        let name = format!("a new certificate in ben's name for {request}");
+        let name = format!("ben's stolen certificate for {request}");
         let unsigned = forger.approve_unsigned(request);
         check_refused(world, &format!("{name}, unsigned,"), "signature_required", unsigned).await;
         let signed = forger.sign(request, &key);
@@ -60,8 +74,8 @@ async fn new_certificate(world: &World) -> Result {
         Ok(())
     };
     with_request(world, &attempts).await?;
-    // Nor can ana and the new certificate enroll the new key as ben's.
-    let change = RosterChange::AddKey { user: "ben".into(), key: key.public_key() };
+    // Nor can ana and the thief enroll the new key as ben's.
+    let change = RosterChange::AddKey { user: "ben".into(), key: key.public_key(), tls: None };
     let request = ProposalId::Rule(forger.request_roster_change(change).await?);
     world.ana().sign(request, &world.lab.signing_key("ana")?).await?;
     attempts(request).await?;
@@ -110,13 +124,12 @@ fn alter_line(statement: &Statement, key: &str) -> Result<String> {
     Ok(statement.0.replace(&format!("\n{key}: {value}\n"), &format!("\n{key}: {altered}{digit}\n")))
 }
 
-async fn two_keys(world: &World) -> Result {
+async fn two_keys(world: &World, relay: &Operator) -> Result {
     let second = generate_key();
-    let change = RosterChange::AddKey { user: "ana".into(), key: second.public_key() };
+    let change = RosterChange::AddKey { user: "ana".into(), key: second.public_key(), tls: None };
     change_roster(&world.lab, &world.users, change).await?;
-    let relay = world.lab.issue_client(IdentityClass::Service, RELAY, RELAY)?;
     with_request(world, async |request| {
-        for (sender, name) in [(world.ana(), "ana's second key"), (&relay, "that key, relayed,")] {
+        for (sender, name) in [(world.ana(), "ana's second key"), (relay, "that key, relayed,")] {
             check_refused(world, name, "same_person", sender.sign(request, &second)).await;
         }
         Ok(())
@@ -149,8 +162,7 @@ async fn remove_voter(world: &World) -> Result {
     Ok(())
 }
 
-async fn removed_user(world: &World) -> Result {
-    let relay = world.lab.issue_client(IdentityClass::Service, RELAY, RELAY)?;
+async fn removed_user(world: &World, relay: &Operator) -> Result {
     let key = world.lab.signing_key("eve")?;
     world.remove_eve().await?;
     with_request(world, async |request| {

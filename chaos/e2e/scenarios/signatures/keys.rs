@@ -54,7 +54,12 @@ async fn sign_with_ssh_keys(world: &World) -> Result {
 async fn enroll_ssh_key(world: &World, kind: &str, file: &Path) -> Result {
     succeed(Command::new("ssh-keygen").args(["-q", "-N", "", "-t", kind, "-f"]).arg(file)).await?;
     let key = read_public_key(file)?;
-    change_roster(&world.lab, &world.users, RosterChange::AddKey { user: "ben".into(), key }).await
+    change_roster(
+        &world.lab,
+        &world.users,
+        RosterChange::AddKey { user: "ben".into(), key, tls: None },
+    )
+    .await
 }
 
 fn read_public_key(file: &Path) -> Result<PublicKey> {
@@ -129,7 +134,7 @@ async fn recover_lost_key(world: &World) -> Result {
 /// Requests, with only ben's signature, that `key` replace eve's keys.
 async fn request_recovery(world: &World, key: &PrivateKey) -> Result<ProposalId> {
     let (lost, user, key) = ("eve".into(), "eve".into(), key.public_key());
-    let change = RosterChange::Recover { lost, user, key, unsigned: false };
+    let change = RosterChange::Recover { lost, user, key, unsigned: false, tls: None };
     let request = ProposalId::Rule(world.users.ben.request_roster_change(change).await?);
     world.users.ben.sign(request, &world.lab.signing_key("ben")?).await?;
     Ok(request)

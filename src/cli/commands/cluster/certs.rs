@@ -101,6 +101,8 @@ async fn fetch_credentials(context: &Context) -> Result<Vec<ProcessCredentials>,
 struct PresentedCert {
     seen_at: WallTime,
     authority: String,
+    /// The CA that signed the certificate, which may be an intermediate one.
+    issuer: String,
     expires_at: WallTime,
     /// True if the process reported the certificate itself; false if a peer saw it at the time `seen_at`.
     is_self_reported: bool,
@@ -179,17 +181,23 @@ fn latest_presented_certs(
     let is_guest =
         |id: &str| id.rsplit('/').next().is_some_and(|name| name.starts_with(GUEST_PREFIX));
     for peer in reported.iter().flat_map(|one| &one.peers).filter(|peer| !is_guest(&peer.id)) {
-        let CertificateSeen { authority, until: expires_at, .. } = peer.certificate.clone();
-        let seen =
-            PresentedCert { seen_at: peer.at, authority, expires_at, is_self_reported: false };
+        let CertificateSeen { authority, issuer, until: expires_at, .. } = peer.certificate.clone();
+        let seen = PresentedCert {
+            seen_at: peer.at,
+            authority,
+            issuer,
+            expires_at,
+            is_self_reported: false,
+        };
         match presented.get(&peer.id) {
             Some(newer) if newer.seen_at >= seen.seen_at => {}
             _ => drop(presented.insert(peer.id.clone(), seen)),
         }
     }
     for one in reported {
-        let CertificateSeen { authority, until: expires_at, .. } = one.presents.clone();
-        let own = PresentedCert { seen_at: now, authority, expires_at, is_self_reported: true };
+        let CertificateSeen { authority, issuer, until: expires_at, .. } = one.presents.clone();
+        let own =
+            PresentedCert { seen_at: now, authority, issuer, expires_at, is_self_reported: true };
         presented.insert(one.process.clone(), own);
     }
     presented
@@ -261,11 +269,14 @@ fn missing_crl_finding(
     if one.revocations.iter().any(|list| list.authority == "-") {
         return None;
     }
-    let lacks =
-        |authority: &&str| !one.revocations.iter().any(|list| list.authority == **authority);
-    let used = |authority: &&str| presented.values().any(|by| by.authority == **authority);
+    let has_list = |ca: &String| one.revocations.iter().any(|list| list.authority == *ca);
+    let is_unchecked = |authority: &&str| {
+        presented.values().any(|it| {
+            it.authority == **authority && !has_list(&it.authority) && !has_list(&it.issuer)
+        })
+    };
     let trusted = one.trusts.iter().map(|root| root.authority.as_str());
-    let without: Vec<&str> = trusted.filter(lacks).filter(used).collect();
+    let without: Vec<&str> = trusted.filter(is_unchecked).collect();
     (!without.is_empty()).then(|| {
         format!(
             "{} has no revocation list of CA {}: add it to the file in tls.crl",
@@ -333,7 +344,7 @@ mod tests {
 
     fn certificate(authority: &str, until: u64) -> CertificateSeen {
         let (serial, authority) = ("01".to_owned(), authority.to_owned());
-        CertificateSeen { serial, authority, until: WallTime(until), renew_from: None }
+        CertificateSeen { serial, authority, until: WallTime(until), ..CertificateSeen::default() }
     }
 
     fn revocation_list(authority: &str) -> RevocationList {

@@ -52,7 +52,7 @@ pub(super) async fn check(context: &Context) -> Vec<Finding> {
 async fn check_endpoint(node: CliClient) -> Vec<Finding> {
     let (address, sent) = (node.endpoints().concat(), SystemClock.wall());
     let endpoint = FindingBuilder::new("endpoint", &address);
-    match node.get::<WhoAmI>("/v1/whoami").await {
+    match node.get::<WhoAmI>("/v1/whoami?consistency=stale").await {
         Ok(me) => {
             let clock = FindingBuilder::new("clock", &address);
             let clock =

@@ -1,17 +1,22 @@
-//! `roster set`: requests a change of the roster's settings or workers.
+//! `roster set`: requests a change of the roster's settings, workers or TLS keys.
 
+use super::keys::{self, unlisted_workers};
 use super::{request_change, require_roster};
 use crate::commands::user::names_key;
 use crate::{CommandResult, Context, Exit, Failure};
 use clap::{ArgGroup, Args, ValueEnum};
 use cryptorun_core::model::command::Outcome;
+use cryptorun_core::model::roster::RosterSettings;
 use cryptorun_core::model::roster::change::RosterChange;
-use cryptorun_core::model::roster::{Roster, RosterSettings};
+use cryptorun_core::model::tls_key::{TlsKey, TlsKeys};
+use cryptorun_core::model::users::OperatorId;
 use cryptorun_core::model::worker_key::WorkerKey;
+use cryptorun_core::types::ssh::PublicKey;
 use cryptorun_core::types::time::Millis;
-use cryptorun_core::wire::Accepted;
+use cryptorun_core::wire::{Accepted, RosterStatus};
 use cryptorun_view::render::text::list;
 use cryptorun_view::signing::fetch_roster;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 const SETTINGS: [&str; 3] = ["break_glass", "recovery_delay", "approval_page"];
@@ -28,14 +33,24 @@ pub struct Set {
     /// Address of the page on which users approve with a passkey
     #[arg(long, value_name = "URL|none", group = "setting")]
     approval_page: Option<String>,
-    /// Admit a worker that has tried to join, such as us-east-1/w2, in place of any earlier one of that name
+    /// Admit a worker that has tried to join, such as us-east-1/w2, in place of any earlier one of that name;
+    /// can be repeated
     #[arg(long, value_name = "REGION/ID", group = "setting", conflicts_with_all = SETTINGS)]
-    add_worker: Option<String>,
-    /// Fingerprint in the log of the worker to admit; needed if several keys were offered in its name
-    #[arg(long, value_name = "SHA256:…", requires = "add_worker")]
+    add_worker: Vec<String>,
+    /// Admit the TLS key with which a user or service has tried to connect, such as ben or service:scanner@us-east-1;
+    /// can be repeated
+    #[arg(long, value_name = "NAME", group = "setting", conflicts_with_all = SETTINGS)]
+    add_certificate: Vec<String>,
+    /// Take all access from a TLS key of a user or service
+    #[arg(long, value_name = "NAME", group = "setting", conflicts_with_all = SETTINGS,
+          conflicts_with_all = ["add_worker", "add_certificate", "remove_worker"])]
+    remove_certificate: Option<String>,
+    /// Key that is meant, if there are several: from the worker's log, or from `roster show`
+    #[arg(long, value_name = "KEY", conflicts_with_all = SETTINGS, conflicts_with = "remove_worker")]
     fingerprint: Option<String>,
     /// Take all access from a worker
-    #[arg(long, value_name = "REGION/ID", group = "setting", conflicts_with_all = SETTINGS, conflicts_with = "add_worker")]
+    #[arg(long, value_name = "REGION/ID", group = "setting", conflicts_with_all = SETTINGS,
+          conflicts_with_all = ["add_worker", "add_certificate"])]
     remove_worker: Option<String>,
     /// Reason, for the audit log
     #[arg(long, value_name = "TEXT")]
@@ -54,9 +69,36 @@ pub async fn run(args: Set, context: &mut Context) -> CommandResult {
         let change = RosterChange::RemoveWorker { worker: worker.trim().to_owned() };
         return request_change(change, args.reason, context).await;
     }
-    if let Some(worker) = &args.add_worker {
-        let offers = fetch_roster(&context.client).await?.worker_keys;
-        let change = admission(worker.trim(), args.fingerprint.as_deref(), &roster, &offers)?;
+    let fingerprint = args.fingerprint.as_deref();
+    if let Some(name) = &args.remove_certificate {
+        let status = fetch_roster(&context.client).await?;
+        let (user, key) = tls_key(name.trim(), fingerprint, keys::held_tls_keys(&status))?;
+        return request_change(
+            RosterChange::RemoveTlsKey { user, key: key.key },
+            args.reason,
+            context,
+        )
+        .await;
+    }
+    if !args.add_worker.is_empty() || !args.add_certificate.is_empty() {
+        let status = fetch_roster(&context.client).await?;
+        let (mut workers, mut tls_keys) = (BTreeMap::new(), TlsKeys::new());
+        for worker in args.add_worker.iter().map(|it| it.trim()) {
+            workers.insert(worker.to_owned(), worker_key(worker, fingerprint, &status)?);
+        }
+        for name in &args.add_certificate {
+            // A key that was refused is meant rather than one that is in use.
+            let (user, key) = tls_key(name.trim(), fingerprint, keys::refused_tls_keys(&status))
+                .or_else(|_| tls_key(name.trim(), fingerprint, keys::unsigned_tls_keys(&status)))?;
+            tls_keys.entry(user).or_default().insert(key);
+        }
+        let change =
+            match workers.first_key_value().filter(|_| workers.len() == 1 && tls_keys.is_empty()) {
+                Some((worker, key)) => {
+                    RosterChange::AddWorker { worker: worker.clone(), key: key.clone() }
+                }
+                None => RosterChange::Admit { workers, tls_keys },
+            };
         return request_change(change, args.reason, context).await;
     }
     let was = roster.settings;
@@ -73,21 +115,43 @@ pub async fn run(args: Set, context: &mut Context) -> CommandResult {
     request_change(RosterChange::Settings { was, becomes }, args.reason, context).await
 }
 
-/// Returns the change that admits the one key that was offered in a worker's name and is not listed.
-fn admission(
+/// Returns the one TLS key among `known` that a name, with or without its region, and a fingerprint select.
+fn tls_key(
+    name: &str,
+    fingerprint: Option<&str>,
+    known: Vec<(OperatorId, TlsKey)>,
+) -> Result<(OperatorId, TlsKey), Failure> {
+    let is_meant = |(user, key): &&(OperatorId, TlsKey)| {
+        (user.0 == name || format!("{user}@{}", key.region) == name)
+            && fingerprint.is_none_or(|it| key.key.to_string() == it.trim().to_ascii_lowercase())
+    };
+    match known.iter().filter(is_meant).collect::<Vec<_>>()[..] {
+        [only] => Ok(only.clone()),
+        [] => Err(Failure::usage_hint(
+            format!("{name} has no such TLS key"),
+            "a new key must first try to connect; see: cryptorun roster show",
+        )),
+        ref several => Err(Failure::usage_hint(
+            format!("{name} has several TLS keys: {}", list(several.iter().map(|it| &it.1))),
+            "pass the one that its owner names as --fingerprint",
+        )),
+    }
+}
+
+/// Returns the one key that was offered in a worker's name and is not listed.
+fn worker_key(
     worker: &str,
     fingerprint: Option<&str>,
-    roster: &Roster,
-    offers: &[WorkerKey],
-) -> Result<RosterChange, Failure> {
-    let listed = roster.workers().and_then(|it| it.get(worker));
+    status: &RosterStatus,
+) -> Result<PublicKey, Failure> {
+    let (offers, unlisted) = (&status.worker_keys, unlisted_workers(status));
     let named = || offers.iter().filter(|it| it.worker == worker);
     let is_meant = |it: &&WorkerKey| match fingerprint {
         Some(typed) => names_key(typed, &it.key),
-        None => listed != Some(&it.key) || named().count() == 1,
+        None => unlisted.contains(it) || named().count() == 1,
     };
     match named().filter(is_meant).collect::<Vec<_>>()[..] {
-        [only] => Ok(RosterChange::AddWorker { worker: worker.to_owned(), key: only.key.clone() }),
+        [only] => Ok(only.key.clone()),
         _ if named().next().is_none() => Err(Failure::usage_hint(
             format!(
                 "no worker {worker} has tried to join; known: {}",

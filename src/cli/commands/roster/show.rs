@@ -1,12 +1,13 @@
 //! `roster show`: verifies the roster's entries, and shows the last one or all.
 
+use super::keys::{held_tls_keys, unlisted_workers, unsigned_tls_keys};
 use super::{ENABLE_HINT, format_grants};
 use crate::{CommandResult, Context, Exit};
 use clap::Args;
 use cryptorun_core::model::roster::Roster;
 use cryptorun_core::model::roster::chain::EntryBasis;
-use cryptorun_core::model::users::Role;
-use cryptorun_core::model::worker_key::WorkerKey;
+use cryptorun_core::model::tls_key::{KeyStanding, TlsKey};
+use cryptorun_core::model::users::{OperatorId, Role};
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::wire::RosterStatus;
 use cryptorun_view::render::text::{format_time, list, one_line, or_none};
@@ -35,7 +36,10 @@ pub async fn run(args: Show, context: &mut Context) -> CommandResult {
         None => format_offers(status),
         Some(roster) => {
             let history = if args.history { format_history(&verified) } else { String::new() };
-            format_roster(roster, &verified) + &format_warnings(status, &verified) + &history
+            format_roster(roster, &verified)
+                + &format_tls_keys(status)
+                + &format_warnings(status, &verified)
+                + &history
         }
     })?;
     Ok(Exit::Done)
@@ -102,10 +106,7 @@ fn format_warnings(status: &RosterStatus, verified: &VerifiedRoster) -> String {
             one_line(&it.what)
         )
     });
-    let listed = status.current.as_ref().and_then(Roster::workers);
-    let is_unlisted =
-        |it: &&WorkerKey| listed.is_some_and(|all| all.get(&it.worker) != Some(&it.key));
-    let unlisted = status.worker_keys.iter().filter(is_unlisted).map(|it| {
+    let unlisted = unlisted_workers(status).into_iter().map(|it| {
         let (key, at) = (it.key.fingerprint(), format_time(it.seen.wall));
         format!(
             "not listed: the worker {} with the key {key}, last seen at {at} from {}\n",
@@ -113,7 +114,26 @@ fn format_warnings(status: &RosterStatus, verified: &VerifiedRoster) -> String {
             one_line(&it.address)
         )
     });
-    unsigned.chain(waiting).chain(unlisted).collect()
+    let refused = status.certificates.iter().filter(|it| it.standing == KeyStanding::Unlisted);
+    let refused = refused.map(|it| &it.certificate).filter_map(|it| {
+        Some(format!(
+            "not listed: {}'s {}, seen at {}\n",
+            it.user,
+            it.tls.as_ref()?,
+            format_time(it.seen_at)
+        ))
+    });
+    unsigned.chain(waiting).chain(unlisted).chain(refused).collect()
+}
+
+fn format_tls_keys(status: &RosterStatus) -> String {
+    let unsigned = unsigned_tls_keys(status);
+    let line = |held: (OperatorId, TlsKey)| {
+        let basis = if unsigned.contains(&held) { "by first use" } else { "signed" };
+        format!("  {}: {}; {basis}\n", held.0, held.1)
+    };
+    let lines: String = held_tls_keys(status).into_iter().map(line).collect();
+    if lines.is_empty() { lines } else { format!("TLS keys\n{lines}") }
 }
 
 fn format_history(verified: &VerifiedRoster) -> String {

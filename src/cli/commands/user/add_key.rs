@@ -48,7 +48,7 @@ pub async fn run(args: AddKey, context: &mut Context) -> CommandResult {
         return Ok(Exit::Done);
     }
     let has_other_keys = roster.users.get(&user).is_some_and(|it| !it.keys.is_empty());
-    let change = RosterChange::AddKey { user, key };
+    let change = RosterChange::AddKey { user, key, tls: None };
     if can_sign {
         return request_change(change, args.reason, context).await;
     }

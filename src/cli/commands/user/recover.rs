@@ -45,8 +45,13 @@ pub async fn run(args: Recover, context: &mut Context) -> CommandResult {
     let path = if is_old { file.path.with_extension("new") } else { file.path.clone() };
     let new = KeyFile { path, ..file.clone() };
     let key = new.set_up(args.ssh_key.as_deref()).await?;
-    let change =
-        RosterChange::Recover { lost: user.clone(), user, key, unsigned: args.all_keys_lost };
+    let change = RosterChange::Recover {
+        lost: user.clone(),
+        user,
+        key,
+        unsigned: args.all_keys_lost,
+        tls: None,
+    };
     let opened = open_change(&change, args.reason, context).await?;
     if is_old {
         let kept = file.set_aside()?;

@@ -77,7 +77,8 @@ impl Cluster {
     /// Returns a cluster with two roster entries, and a change of the configuration in R-3.
     fn with_two_users() -> Self {
         let mut cluster = Self::founded("ana");
-        let add_ben = RosterChange::AddKey { user: "ben".into(), key: key("ben").public_key() };
+        let add_ben =
+            RosterChange::AddKey { user: "ben".into(), key: key("ben").public_key(), tls: None };
         cluster.change(RuleDiff::Roster(add_ben), &["ana"]);
         let edits =
             vec![Edit::Retention { id: warm(), was: None, becomes: Some(Millis::days(30)) }];

@@ -21,6 +21,7 @@ use crate::model::scope::{Mode, Scope, ScopeId, Tier};
 use crate::model::session::split_worker_name;
 use crate::model::users::OperatorId;
 use crate::types::region::RegionName;
+use crate::types::text::comma_list;
 use crate::types::time::Millis;
 
 /// Returns the advice for a diagnosis, or `None` if the advice depends on the state of the scope.
@@ -95,6 +96,7 @@ pub(super) fn next_action(
         Cause::SlowCommits => {
             return run("check these disks; moving a scope does not help", "cluster nodes");
         }
+        Cause::CertificatesDue(..) => return renew(),
         Cause::RosterIncomplete => {
             return match machine.protection_request() {
                 Some(rule) => run(
@@ -103,6 +105,19 @@ pub(super) fn next_action(
                 ),
                 None if machine.roster().is_none() => {
                     run("each approver registers a key", "user add-key")
+                }
+                None if machine.listed_workers().is_some() => {
+                    let old = machine.workers_with_old_keys();
+                    let due = old.iter().filter(|(_, new)| new.is_none()).map(|(name, _)| name);
+                    match comma_list(due) {
+                        due if due.is_empty() => {
+                            run("admit the workers' new keys", "roster set --help")
+                        }
+                        due => (
+                            format!("give {due} new keys, as in docs/runbooks/rolling-upgrade.md"),
+                            None,
+                        ),
+                    }
                 }
                 None => {
                     run("start the workers of all regions, or go on without them", "roster enable")
@@ -151,6 +166,10 @@ pub(super) fn next_action(
         return run("a failover is running; see whether another one needs approval", "status");
     }
     or_move(machine, repair, &stopped_scopes(machine, group))
+}
+
+pub(super) fn renew() -> Action {
+    run("renew the certificates, as in docs/runbooks/renew-certificates.md", "pki renew")
 }
 
 const CHECK_HOST: &str = "check its host and network";
@@ -231,9 +250,10 @@ fn repair(machine: &Machine, class: &Class) -> Action {
                 .to_owned(),
             None,
         ),
-        Class::DuplicateWorker { .. } => {
-            run("stop the second process, or give it its own certificate", "pki issue --help")
-        }
+        Class::DuplicateWorker { .. } => run(
+            "stop the process that was refused, and find out how it got the worker's key; for its address",
+            "status --symptoms",
+        ),
         Class::PromotionOverdue { promotion, .. } => run(
             "read the log of the target's worker, and see the steps",
             format!("replication history {promotion}"),

@@ -10,6 +10,7 @@ use crate::machine::diagnose::{self, Class, Diagnosis};
 use crate::model::drill::{Drill, DrillReport};
 use crate::model::node_condition::NodeCondition;
 use crate::model::scope::ScopeId;
+use crate::model::tls_key::SeenCertificate;
 use crate::model::worker_key::WorkerKey;
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
@@ -36,6 +37,8 @@ pub(super) enum Cause<'a> {
     Unknown,
     /// An upgraded cluster lacks a protection that needs signatures.
     RosterIncomplete,
+    /// These certificates are due for renewal; the flag says whether one is urgent.
+    CertificatesDue(Vec<&'a SeenCertificate>, bool),
 }
 
 pub(super) struct Group<'a> {
@@ -95,6 +98,11 @@ pub(super) fn group_by_cause<'a>(
     for drill in machine.drills().values() {
         let failed = drill.failed.as_ref().map(|report| Cause::DrillFailed(drill, report));
         groups.extend(failed.map(|cause| Group::new(drill.rule, None, cause)));
+    }
+    let due = machine.due_certificates(local.wall);
+    if !due.is_empty() {
+        let is_urgent = due.iter().any(|it| it.is_urgent(local.wall));
+        groups.push(Group::new("certificates", None, Cause::CertificatesDue(due, is_urgent)));
     }
     for offer in machine.unlisted_workers() {
         let subject = format!("worker {}", offer.worker);
@@ -258,6 +266,7 @@ impl<'a> Group<'a> {
             Cause::Diverged
             | Cause::DrillFailed(..)
             | Cause::RosterIncomplete
+            | Cause::CertificatesDue(..)
             | Cause::UnlistedWorker(_)
             | Cause::Unknown => return false,
             Cause::NodeDown(_) | Cause::Node(..) => {

@@ -10,6 +10,7 @@ use crate::model::diagnosis::IncidentCause;
 use crate::model::job::JobRun;
 use crate::model::node_condition::NodeCondition;
 use crate::model::report::DiskState;
+use crate::model::tls_key::describe_expiry;
 use crate::types::region::RegionName;
 use crate::types::text::{and_list, comma_list};
 use crate::types::time::Millis;
@@ -29,6 +30,10 @@ pub(super) fn headline(machine: &Machine, group: &Group<'_>, local: &LocalView) 
         Cause::Unknown => return without_cause(machine, group),
         Cause::RosterIncomplete if machine.roster().is_none() => {
             return "signed approvals are off since an upgrade".to_owned();
+        }
+        Cause::CertificatesDue(ref due, _) => return describe_expiry(due, local.wall),
+        Cause::RosterIncomplete if machine.listed_workers().is_some() => {
+            return "the workers have keys of which the deployment's folder had copies".to_owned();
         }
         Cause::RosterIncomplete => {
             return "the roster does not list all users, services and workers".to_owned();

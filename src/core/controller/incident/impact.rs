@@ -39,6 +39,9 @@ pub(super) fn describe(machine: &Machine, group: &Group<'_>, now: WallTime) -> S
         (Cause::Diverged, _) => {
             return "acknowledged changes may be missing from the cluster; nodes that differ do not vote together".to_owned();
         }
+        (Cause::CertificatesDue(..), _) => {
+            return "a process or user with an expired certificate cannot connect".to_owned();
+        }
         (Cause::RosterIncomplete, _) => {
             return "one admin can act without a second user's signature".to_owned();
         }

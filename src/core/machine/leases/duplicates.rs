@@ -47,10 +47,34 @@ impl Machine {
         })
     }
 
+    /// Refuses a process that has run beside the worker, so that the worker's restart cannot give it the session. The
+    /// refusal is not recorded, so it ends once the worker has been away for [`DUPLICATE_RETENTION`].
+    pub fn bar_duplicate(&self, open: &OpenSession) -> Result<(), Refusal> {
+        let siblings = || self.sessions_of(&open.session).filter(|it| it.region == open.region);
+        let is_own = |it: &&Session| it.key.instance() == open.session.instance();
+        let is_barred = siblings().filter(is_own).any(|it| self.is_recent_duplicate(it))
+            && siblings().all(|it| self.live_session(&it.key).is_none());
+        let worker = open.session.worker.to_string();
+        if is_barred {
+            Err(Refusal::DuplicateWorker { worker, address: "its earlier host".to_owned() })
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(in crate::machine) fn is_recent_duplicate(&self, refused: &Session) -> bool {
+        self.is_recent_attempt(refused) && self.is_confirmed_duplicate(refused)
+    }
+
+    fn is_recent_attempt(&self, refused: &Session) -> bool {
+        refused.barred
+            && refused.renew_seq == 0
+            && self.clock.now.log.since(refused.renewed_at) < DUPLICATE_RETENTION
+    }
+
     /// If `refused` records the recent attempts of a duplicate process, returns the live session that blocked them.
     pub fn session_blocking(&self, refused: &Session) -> Option<&Session> {
-        let is_recent = self.clock.now.log.since(refused.renewed_at) < DUPLICATE_RETENTION;
-        if !refused.barred || refused.renew_seq > 0 || !is_recent {
+        if !self.is_recent_attempt(refused) {
             return None;
         }
         self.sessions_of(&refused.key).find(|other| {

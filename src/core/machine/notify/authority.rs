@@ -1,13 +1,13 @@
 //! The notices that tell the team who has acted, and what keeps users from approving.
 
 use crate::machine::Machine;
+use crate::machine::roster::tls_keys::{AUDIT_FIRST_KEY, AUDIT_UNLISTED_KEY};
 use crate::machine::roster::worker_keys::AUDIT_UNLISTED;
 use crate::model::audit::AuditEntry;
 use crate::model::data_act::{self, BY_HOLDER};
 use crate::model::notify::{Audience, NOTICE_AGE_MAX, Notice, NoticeEvent, NoticeKey};
 use crate::model::statement::LostSignatures;
-use crate::model::user_certificate::RecordedCertificate;
-use crate::types::time::Stamp;
+use crate::model::tls_key::{RecordedCertificate, describe_expiry};
 
 pub(super) fn authority_notices(machine: &Machine) -> Vec<Notice> {
     let now = machine.now();
@@ -15,17 +15,27 @@ pub(super) fn authority_notices(machine: &Machine) -> Vec<Notice> {
     let recent = entries.take_while(|it| now.log.since(it.at.log) < NOTICE_AGE_MAX);
     let mut found: Vec<Notice> = recent.filter_map(audited_notice).collect();
     found.extend(machine.lost_signatures().map(lost_signatures_notice));
-    found.extend(machine.approver_certificates().filter_map(|it| certificate_notice(now, it)));
+    found.extend(renewal_notice(machine));
     found
 }
 
-/// Returns the notice about a user's change of stored history, or about a worker that is not listed.
+/// Returns the notice about a user's change of stored history, or about a key that is new or not listed.
 fn audited_notice(entry: &AuditEntry) -> Option<Notice> {
     let AuditEntry { seq, at, action, subject, detail, .. } = entry;
     let (event, text) = match action.as_str() {
         AUDIT_UNLISTED => (
             NoticeEvent::UnlistedWorker,
             format!("the worker {subject} was refused, because the roster lacks its key {detail}"),
+        ),
+        AUDIT_UNLISTED_KEY => (
+            NoticeEvent::UnknownKey,
+            format!(
+                "a certificate of {subject} was refused, because the roster lacks its {detail}"
+            ),
+        ),
+        AUDIT_FIRST_KEY => (
+            NoticeEvent::UnknownKey,
+            format!("{subject} has connected for the first time, and is now bound to the {detail}"),
         ),
         _ if detail.starts_with(&format!("by {BY_HOLDER}: ")) => return None,
         other => {
@@ -48,10 +58,16 @@ fn lost_signatures_notice(lost: &LostSignatures) -> Notice {
     }
 }
 
-fn certificate_notice(now: Stamp, known: &RecordedCertificate) -> Option<Notice> {
-    let RecordedCertificate { certificate, recorded } = known;
-    let text = certificate.warning(now.wall)?;
-    let at = now.earlier(now.wall.since(certificate.renew_from.max(recorded.wall)));
-    let key = NoticeKey::new(&certificate.user, NoticeEvent::RenewalDue, recorded.log);
-    Some(Notice::new(key, at, text))
+/// Returns one notice about all certificates that are due. It is sent again when another becomes due.
+fn renewal_notice(machine: &Machine) -> Option<Notice> {
+    let now = machine.now();
+    let due = machine.due_certificates(now.wall);
+    let records = machine.certificates().iter().filter(|it| due.contains(&&it.certificate));
+    let began = |it: &RecordedCertificate| it.certificate.renew_from.max(it.recorded.wall);
+    let latest = records.max_by_key(|it| began(it))?;
+    let key =
+        NoticeKey::new(&latest.certificate.user, NoticeEvent::RenewalDue, latest.recorded.log);
+    let text =
+        format!("{}; see docs/runbooks/renew-certificates.md", describe_expiry(&due, now.wall));
+    Some(Notice::new(key, now.earlier(now.wall.since(began(latest))), text))
 }

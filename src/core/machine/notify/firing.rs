@@ -55,6 +55,7 @@ pub fn firing_notices(machine: &Machine) -> Vec<Notice> {
         | NoticeEvent::Test
         | NoticeEvent::DataChanged
         | NoticeEvent::UnlistedWorker
+        | NoticeEvent::UnknownKey
         | NoticeEvent::RenewalDue
         | NoticeEvent::Removed
         | NoticeEvent::Leads

@@ -34,6 +34,7 @@ impl Machine {
             roster: self.roster.signing.chain.statements(),
             revoked: self.roster.signing.revoked.clone(),
             workers: self.tls_key_proofs(),
+            tls_keys: self.bound_keys(),
         })
     }
 

@@ -155,6 +155,18 @@ impl Machine {
             RosterChange::Found { user, .. }
             | RosterChange::AddKey { user, .. }
             | RosterChange::Suspend { user } => configured(user),
+            RosterChange::Admit { tls_keys, .. } => {
+                tls_keys.keys().filter(|it| !self.is_candidate(it)).try_for_each(configured)
+            }
+            RosterChange::RemoveTlsKey { user, key } => {
+                let signed = self.roster().into_iter().flat_map(|it| it.tls_keys_of(user));
+                let is_known =
+                    signed.chain(self.keys_of(user).map(|it| it.0)).any(|it| it.key == *key);
+                require(
+                    is_known,
+                    Problem::NoSuchKey { user: user.clone(), fingerprint: key.to_string() },
+                )
+            }
             _ => Ok(()),
         }
     }
@@ -192,7 +204,9 @@ impl Machine {
             self.append_end_audit(context, AUDIT_ROSTER, number, &detail);
             let previous = chain.entry(number - 1).map(|it| &it.roster);
             self.follow_roster(context, previous, &entry.roster);
+            self.follow_tls_keys(context, previous, &entry.roster);
         }
+        self.note_new_keys();
         self.change_enrollment(context, |it| {
             it.offered_keys.clear();
             it.offered_roster.clear();

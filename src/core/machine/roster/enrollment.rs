@@ -139,7 +139,7 @@ impl Machine {
         check_pem_length(&join.certificate_request)?;
         let is_waiting =
             rule.and_then(|id| self.rules.changes.get(&id)).is_some_and(|rule| rule.is_open());
-        let change = self.enrollment_change(&invite, &join.key).filter(|_| !is_waiting);
+        let change = self.enrollment_change(&invite, join).filter(|_| !is_waiting);
         if let Some(change) = &change {
             self.roster_after(change, &Actor::Person(by.clone()))?;
         }
@@ -174,14 +174,23 @@ impl Machine {
         }))
     }
 
-    /// Returns the change that enrolls an invited user's key, or `None` if the user needs no key or has this one.
-    fn enrollment_change(&self, invite: &Invite, key: &PublicKey) -> Option<RuleDiff> {
-        self.roster().filter(|roster| roster.owner(key) != Some(&invite.user))?;
-        let (user, key) = (invite.user.clone(), key.clone());
+    /// Returns the change that enrolls an invited user's keys, or `None` if they need no signatures.
+    fn enrollment_change(&self, invite: &Invite, join: &Join) -> Option<RuleDiff> {
+        let roster = self.roster()?;
+        let is_new = roster.owner(&join.key) != Some(&invite.user);
+        let (user, key) = (invite.user.clone(), join.key.clone());
+        let tls = join.tls.clone().filter(|_| roster.is_complete());
         Some(RuleDiff::Roster(match invite.recovers.clone() {
-            Some(lost) => RosterChange::Recover { lost, user, key, unsigned: invite.unsigned },
-            None if self.is_approver_anywhere(&user) => RosterChange::AddKey { user, key },
-            None => return None,
+            Some(lost) if is_new => {
+                RosterChange::Recover { lost, user, key, unsigned: invite.unsigned, tls }
+            }
+            None if is_new && self.is_approver_anywhere(&user) => {
+                RosterChange::AddKey { user, key, tls }
+            }
+            _ => RosterChange::admit_tls_key(
+                &user,
+                tls.filter(|it| self.needs_admission(&user, it))?,
+            ),
         }))
     }
 

@@ -13,7 +13,7 @@ use crate::model::record::RecordKey;
 use crate::model::refusal::{Operation, Problem, Refusal, SignatureFault};
 use crate::model::revocation::RevokedCertificate;
 use crate::model::roster::chain::RosterChain;
-use crate::model::roster::moves::{AUDIT_AUTHORIZED, MoveError, MoveProof};
+use crate::model::roster::moves::{AUDIT_AUTHORIZED, EndedStatement, MoveError, MoveProof};
 use crate::model::roster::{Roster, count};
 use crate::model::rules::RuleId;
 use crate::model::scope::{Scope, ScopeId};
@@ -24,7 +24,11 @@ use crate::model::statement::{
 use crate::model::users::{Actor, OperatorId, Role};
 use crate::types::region::RegionName;
 use crate::types::ssh::{PublicKey, Signature, SshError};
+use crate::types::token::Token;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The ended statements that a scope's directives repeat. Workers remember the earlier ones.
+const ENDED_STATEMENTS_MAX: usize = 16;
 
 /// The records of signed approvals and of revoked certificates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -320,8 +324,44 @@ impl Machine {
         };
         let requests = self.roster.signing.statements.keys().copied();
         for request in requests.filter(|it| !is_needed(*it)).collect::<Vec<_>>() {
-            self.roster.signing.statements.remove(&request);
             context.mark_record_changed(RecordKey::Statement(request));
+            if let Some(record) = self.roster.signing.statements.remove(&request) {
+                self.end_statement(context, &record.signed);
+            }
+        }
+    }
+
+    /// Has the workers told that a statement must move nothing any more, unless another request still uses it.
+    fn end_statement(&mut self, context: &mut ApplyContext, signed: &SignedStatement) {
+        let statement = &signed.statement;
+        if signed.signatures.is_empty()
+            || self.roster.signing.statements.values().any(|it| it.signed.statement == *statement)
+        {
+            return;
+        }
+        for id in statement.all("scope").filter_map(|it| it.parse::<ScopeId>().ok()) {
+            let Some(scope) = self.leases.scopes.get(&id) else { continue };
+            let epoch = scope.history.last();
+            // Workers refuse a promotion's statement after its one use. A move without an epoch still needs its proof.
+            let is_proof = self
+                .move_proof(&id)
+                .and_then(|it| it.signed.as_ref())
+                .is_some_and(|it| it.statement == *statement);
+            if is_proof
+                && (statement.get("epoch").is_some()
+                    || epoch.is_none_or(|it| it.region != scope.assigned))
+            {
+                continue;
+            }
+            let ended = EndedStatement {
+                hash: statement.hash(),
+                token: epoch.map_or(Token::NONE, |it| it.token),
+            };
+            self.change_scope(context, &id, |scope| {
+                let all = &mut scope.ended_statements;
+                all.push(ended);
+                all.drain(..all.len().saturating_sub(ENDED_STATEMENTS_MAX));
+            });
         }
     }
 

@@ -9,12 +9,13 @@ use crate::model::command::{CommandResult, Outcome};
 use crate::model::record::RecordKey;
 use crate::model::refusal::{Problem, Refusal};
 use crate::model::roster::Roster;
-use crate::model::roster::change::{RosterChange, refusal, require};
-use crate::model::rules::{RuleDiff, RuleId};
+use crate::model::roster::change::{refusal, require};
+use crate::model::rules::{RuleChange, RuleDiff, RuleId};
 use crate::model::session::{Session, split_worker_name, worker_name};
 use crate::model::users::{Actor, Role};
 use crate::model::worker_key::{OFFER_RECORD_INTERVAL, TlsKeyProof, TlsKeyProofs, WorkerKey};
 use crate::types::position::Hash;
+use crate::types::region::RegionName;
 use crate::types::ssh::PublicKey;
 use crate::types::time::Millis;
 use std::collections::BTreeMap;
@@ -50,16 +51,18 @@ impl Machine {
     pub fn unlisted_workers(&self) -> impl Iterator<Item = &WorkerKey> {
         self.roster.worker_keys.iter().filter(|it| {
             self.listed_workers().is_some()
-                && !self.is_listed(it)
+                && !self.is_of_listed_process(it)
                 && self.clock.now.log.since(it.seen.log) < SILENCE_MAX
         })
     }
 
     /// Returns the waiting rule change that would admit a worker.
     pub fn admission_request(&self, offer: &WorkerKey) -> Option<RuleId> {
-        let (worker, key) = (offer.worker.clone(), offer.key.clone());
-        let change = RuleDiff::Roster(RosterChange::AddWorker { worker, key });
-        self.rules.changes.values().find(|it| it.is_open() && it.change == change).map(|it| it.id)
+        let admits = |it: &&RuleChange| match &it.change {
+            RuleDiff::Roster(change) => change.admits_worker(&offer.worker, &offer.key),
+            _ => false,
+        };
+        self.rules.changes.values().filter(|it| it.is_open()).find(admits).map(|it| it.id)
     }
 
     /// Returns whether the same offer was recorded a moment ago, so that it need not enter the log again.
@@ -91,21 +94,33 @@ impl Machine {
         let known = known.map(|index| self.roster.worker_keys.remove(index));
         let is_repeated = known.as_ref().filter(|it| at.log.since(it.seen.log) < SILENCE_MAX);
         let since = is_repeated.map(|it| it.since);
+        let is_second = || self.roster.worker_keys.iter().any(|it| it.worker == *worker);
+        let is_new = proof.is_enrolled || known.as_ref().map_or_else(is_second, |it| it.is_new);
         let mut proofs = known.map(|it| it.proofs).unwrap_or_default();
         let is_new_tls_key = proofs.iter().all(|it| it.tls_key != proof.tls_key);
         proofs.retain(|it| it.tls_key != proof.tls_key);
         proofs.push(proof.clone());
         proofs.drain(..proofs.len().saturating_sub(TLS_KEYS_KEPT));
         let (worker, address) = (worker.clone(), address.clone());
-        let offer =
-            WorkerKey { worker, key, proofs, address, since: since.unwrap_or(at), seen: at };
+        let offer = WorkerKey {
+            worker,
+            key,
+            proofs,
+            address,
+            since: since.unwrap_or(at),
+            seen: at,
+            is_new,
+        };
         if self.is_listed(&offer) {
             if is_new_tls_key {
                 let detail = format!("{} from {}", proof.tls_key.short(), offer.address);
                 self.append_audit(context, "tls_key", &offer.worker, &detail);
                 self.announce_users(context);
             }
-        } else if self.listed_workers().is_some() && since.is_none() {
+        } else if self.listed_workers().is_some()
+            && since.is_none()
+            && !self.is_of_listed_process(&offer)
+        {
             let detail = format!("{} from {}", offer.key.fingerprint(), offer.address);
             self.append_audit(context, AUDIT_UNLISTED, &offer.worker, &detail);
         }
@@ -145,7 +160,11 @@ impl Machine {
             };
             // Offers are in the order of their times, so a worker's latest key is taken.
             let offered = self.roster.worker_keys.iter().filter(is_configured);
-            listed.workers = offered.map(|it| (it.worker.clone(), it.key.clone())).collect();
+            let keys = offered.map(|it| self.successor_of(it).unwrap_or(it));
+            listed.workers = keys.map(|it| (it.worker.clone(), it.key.clone())).collect();
+            for (user, keys) in self.regional_keys() {
+                next.add_tls_keys(&user, keys);
+            }
         }
     }
 
@@ -169,18 +188,44 @@ impl Machine {
         context: &mut ApplyContext,
         before: Option<&Roster>,
     ) {
-        let Some(listed) = self.listed_workers() else { return };
+        if self.listed_workers().is_none() {
+            return;
+        }
         let before = before.and_then(Roster::workers);
         let has_left = |session: &&Session| {
             let name = name_of(session);
-            self.listed_offer(&name).is_none()
-                || before.is_some_and(|it| it.get(&name) != listed.get(&name))
+            let Some(offer) = self.listed_offer(&name) else { return true };
+            let is_earlier = |it: &WorkerKey| {
+                it.shares_process_with(offer)
+                    && before.and_then(|all| all.get(&name)) == Some(&it.key)
+            };
+            before.is_some() && !self.roster.worker_keys.iter().any(is_earlier)
         };
         let left: Vec<_> = self.live_workers().filter(has_left).map(|it| it.key.clone()).collect();
         self.bar_sessions(context, left);
     }
 
-    fn listed_offer(&self, worker: &str) -> Option<&WorkerKey> {
+    /// Returns the new key that a worker with this old key has offered.
+    pub(in crate::machine) fn successor_of(&self, old: &WorkerKey) -> Option<&WorkerKey> {
+        self.roster
+            .worker_keys
+            .iter()
+            .rfind(|it| !old.is_new && it.is_new && it.shares_process_with(old))
+    }
+
+    pub(super) fn has_worker(&self, region: &RegionName, id: &str) -> bool {
+        let is_named = |name: &String| split_worker_name(name) == (Some(region.as_str()), id);
+        match self.listed_workers() {
+            Some(listed) => listed.keys().any(is_named),
+            None => self.roster.worker_keys.iter().any(|it| is_named(&it.worker)),
+        }
+    }
+
+    fn is_of_listed_process(&self, offer: &WorkerKey) -> bool {
+        self.listed_offer(&offer.worker).is_some_and(|it| it.shares_process_with(offer))
+    }
+
+    pub(in crate::machine) fn listed_offer(&self, worker: &str) -> Option<&WorkerKey> {
         self.roster.worker_keys.iter().find(|it| it.worker == worker && self.is_listed(it))
     }
 

@@ -50,6 +50,7 @@ fn open_second_process(world: &mut World, random: u64) -> CommandResult {
         SessionKey { worker: worker.as_str().into(), boot: SessionKey::boot_id(7, random) };
     let addresses = WorkerAddresses { api: "second:1".into(), data: "second:2".into() };
     let open = OpenSession { session, region: EAST.into(), addresses };
+    world.machine.bar_duplicate(&open)?;
     world.propose(Actor::Worker(worker), Command::OpenSession(open)).answer
 }
 
@@ -140,6 +141,23 @@ fn second_process_with_the_same_certificate_is_refused_and_named() {
     assert_eq!(world.scope().lease, lease);
     world.advance(Millis::mins(5));
     assert_eq!((confirmed_diagnoses(&world), world.machine.sessions().len()), (vec![], 3));
+}
+
+#[test]
+fn second_process_pages_and_gets_no_session_while_the_worker_restarts() {
+    let mut world = World::running(Mode::Auto);
+    for attempt in 0..150 {
+        if attempt == 90 {
+            assert!(
+                notices(&world.machine)
+                    .iter()
+                    .any(|it| it.urgent && it.summary.contains("started twice"))
+            );
+            stop_worker(&mut world);
+        }
+        assert!(open_second_process(&mut world, attempt).is_err(), "{attempt}");
+        world.advance(Millis::secs(1));
+    }
 }
 
 #[test]

@@ -5,6 +5,7 @@ mod moves;
 mod pinning;
 mod restores;
 mod roster;
+mod tls_keys;
 
 use super::world::{World, promotion_request};
 use crate::machine::notify::due::notices;

@@ -143,32 +143,32 @@ facts! {
         DiskSlow => "its disk is slow";
         DiskFull => "its disk is full";
         DiskFailed => "its disk failed";
-                SyncsSlow => "its syncs take longer than a second";
-                FullDiskKeepsData => "it is full; stored data is kept";
-                FailedDiskStops => "it has failed, so its process stops";
-                Errors { errors: u64, all: u64, permille: u64 } =>
-                    "{errors} of {all} responses in the last minute were errors ({permille} per thousand)";
-                ClockOffset { process: String, ms: i64, within_ms: u64, target_ms: u64 } =>
-                    "{process} is {ms} ms off, to within {within_ms} ms; the target is {target_ms} ms";
-                ClockQuarantine { needs: Millis, has: Millis } => "in quarantine until it has been right for {needs}: {has} now";
-                SlowResponse { witness: RegionName, ms: u64, usual_ms: u64 } => "{witness} waits {ms} ms for it, usually {usual_ms} ms";
-                Suspensions { longest: Millis, all: Millis } => "it was suspended for {longest} at once, and for {all} of the last minute";
-                NoVenueData { region: RegionName, lasting: Millis } => "no valid data in {region} for {lasting}";
-                ReceivesVenue { region: RegionName } => "{region} receives it";
-                StepOverdue { step: Step, region: RegionName, deadline: Millis } => "{step} in {region} has not finished within {deadline}";
-                        Drained { until: WallTime, rule: RuleId, reason: String } => "until {until} by {rule}: {reason}";
-                        CheckFailed { check: Check, seen_in: Option<RegionName>, cause: String } =>
-                            "{check}{}: {cause}", seen_in.as_ref().map(|it| format!(" in {it}")).unwrap_or_default();
-                        NoWorker { region: RegionName } => "no worker of {region} renews a session, and no other worker reaches one";
-                        HasSession { address: String } => "{address} has the session";
-                        Duplicate { address: String, ago: Millis } => "{address} has the same certificate and was refused {ago} ago";
-                        LinkChanges { changes: u32, within: Millis } => "{changes} changes within {within}";
-                Paths { from: RegionName, to: RegionName, control: Option<Reach>, data: Option<Reach> } =>
-                    "{from} to {to}: control {}, data {}", probed(control), probed(data);
-                BothReport { a: RegionName, b: RegionName } => "both {a} and {b} report through the log";
-                NoCommittedReport { region: RegionName } => "no report from {region} is committed";
-                ReceivesProbes { region: RegionName, witness: RegionName, from: RegionName } =>
-                    "{region} told {witness} that it receives probes from {from}";
+        SyncsSlow => "its syncs take longer than a second";
+        FullDiskKeepsData => "it is full; stored data is kept";
+        FailedDiskStops => "it has failed, so its process stops";
+        Errors { errors: u64, all: u64, permille: u64 } =>
+            "{errors} of {all} responses in the last minute were errors ({permille} per thousand)";
+        ClockOffset { process: String, ms: i64, within_ms: u64, target_ms: u64 } =>
+            "{process} is {ms} ms off, to within {within_ms} ms; the target is {target_ms} ms";
+        ClockQuarantine { needs: Millis, has: Millis } => "in quarantine until it has been right for {needs}: {has} now";
+        SlowResponse { witness: RegionName, ms: u64, usual_ms: u64 } => "{witness} waits {ms} ms for it, usually {usual_ms} ms";
+        Suspensions { longest: Millis, all: Millis } => "it was suspended for {longest} at once, and for {all} of the last minute";
+        NoVenueData { region: RegionName, lasting: Millis } => "no valid data in {region} for {lasting}";
+        ReceivesVenue { region: RegionName } => "{region} receives it";
+        StepOverdue { step: Step, region: RegionName, deadline: Millis } => "{step} in {region} has not finished within {deadline}";
+        Drained { until: WallTime, rule: RuleId, reason: String } => "until {until} by {rule}: {reason}";
+        CheckFailed { check: Check, seen_in: Option<RegionName>, cause: String } =>
+            "{check}{}: {cause}", seen_in.as_ref().map(|it| format!(" in {it}")).unwrap_or_default();
+        NoWorker { region: RegionName } => "no worker of {region} renews a session, and no other worker reaches one";
+        HasSession { address: String } => "{address} has the session";
+        Duplicate { address: String, ago: Millis } => "{address} has the same certificate and was refused {ago} ago";
+        LinkChanges { changes: u32, within: Millis } => "{changes} changes within {within}";
+        Paths { from: RegionName, to: RegionName, control: Option<Reach>, data: Option<Reach> } =>
+            "{from} to {to}: control {}, data {}", probed(control), probed(data);
+        BothReport { a: RegionName, b: RegionName } => "both {a} and {b} report through the log";
+        NoCommittedReport { region: RegionName } => "no report from {region} is committed";
+        ReceivesProbes { region: RegionName, witness: RegionName, from: RegionName } =>
+            "{region} told {witness} that it receives probes from {from}";
     }
 }
 

@@ -226,6 +226,8 @@ impl Roster {
         expected.users.remove(lost);
         expected.suspended.remove(lost);
         expected.remove_keyless(user);
+        let is_replaced = !next.tls_keys_of(user).eq(self.tls_keys_of(user));
+        expected.recover_tls_key(lost, user, next.tls_keys_of(user).next().filter(|_| is_replaced));
         let is_new = expected.users.insert(user.clone(), after.clone()).is_none();
         is_new && before.roles == after.roles && after.keys.len() == 1 && expected == *next
     }

@@ -5,7 +5,9 @@ use super::{Roster, RosterSettings, RosterUser};
 use crate::model::config::edit::format_duration;
 use crate::model::refusal::{Operation, Problem, Refusal};
 use crate::model::session::split_worker_name;
+use crate::model::tls_key::{TlsKey, TlsKeys};
 use crate::model::users::{Actor, OperatorId, Role};
+use crate::types::position::Hash;
 use crate::types::ssh::PublicKey;
 use crate::types::text::comma_list;
 use crate::types::time::Millis;
@@ -29,7 +31,13 @@ pub enum RosterChange {
     /// Begins the roster of a new cluster with the key of the admin who initializes it. It cannot be requested.
     Found { user: OperatorId, key: PublicKey },
     /// Enrolls a key.
-    AddKey { user: OperatorId, key: PublicKey },
+    AddKey {
+        user: OperatorId,
+        key: PublicKey,
+        /// The TLS key of an invited user.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        tls: Option<TlsKey>,
+    },
     /// Removes a key.
     RemoveKey { user: OperatorId, key: PublicKey },
     /// Takes all access from a user. The signature of one admin suffices.
@@ -45,6 +53,9 @@ pub enum RosterChange {
         key: PublicKey,
         /// Whether the recovery proceeds without any signature, because no user has a key left.
         unsigned: bool,
+        /// The key that replaces the user's TLS keys, if those are lost too.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        tls: Option<TlsKey>,
     },
     /// Changes the settings.
     Settings { was: RosterSettings, becomes: RosterSettings },
@@ -58,9 +69,32 @@ pub enum RosterChange {
     },
     /// Takes all access from a worker.
     RemoveWorker { worker: String },
+    /// Admits workers in place of earlier ones of the same names, and further TLS keys of users and services.
+    Admit {
+        #[serde(default)]
+        workers: BTreeMap<String, PublicKey>,
+        #[serde(default)]
+        #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, Vec<TlsKey>>))]
+        tls_keys: TlsKeys,
+    },
+    /// Takes all access from a TLS key of a user or service.
+    RemoveTlsKey { user: OperatorId, key: Hash },
 }
 
 impl RosterChange {
+    pub fn admit_tls_key(user: &OperatorId, key: TlsKey) -> Self {
+        Self::Admit { workers: BTreeMap::new(), tls_keys: [(user.clone(), [key].into())].into() }
+    }
+
+    /// Returns whether this change lists a worker's key.
+    pub fn admits_worker(&self, name: &str, offered: &PublicKey) -> bool {
+        match self {
+            Self::AddWorker { worker, key } => worker == name && key == offered,
+            Self::Admit { workers, .. } => workers.get(name) == Some(offered),
+            _ => false,
+        }
+    }
+
     /// Returns the role that a user needs to request this change for another user.
     pub fn proposer_role(&self) -> Role {
         match self {
@@ -80,7 +114,22 @@ impl RosterChange {
             Self::Start { keys } => {
                 keys.iter().try_for_each(|(user, key)| add_key(roster, user, key))
             }
-            Self::Found { user, key } | Self::AddKey { user, key } => add_key(roster, user, key),
+            Self::Found { user, key } => add_key(roster, user, key),
+            Self::AddKey { user, key, tls } => {
+                add_key(roster, user, key)?;
+                add_tls_keys(roster, user, tls)
+            }
+            Self::Admit { workers: admitted, tls_keys } => {
+                workers(roster)?;
+                let before = roster.clone();
+                admitted.iter().try_for_each(|(worker, key)| add_worker(roster, worker, key))?;
+                tls_keys.iter().try_for_each(|(user, keys)| add_tls_keys(roster, user, keys))?;
+                require(*roster != before, Problem::NoChange)
+            }
+            Self::RemoveTlsKey { user, key } => {
+                roster.remove_tls_key(user, *key);
+                Ok(())
+            }
             Self::RemoveKey { user, key } => {
                 let was_known = roster.users.get_mut(user).is_some_and(|it| it.keys.remove(key));
                 require(
@@ -99,7 +148,8 @@ impl RosterChange {
                 roster.suspended.remove(user).is_some(),
                 Problem::NotSuspended { user: user.clone() },
             ),
-            Self::Recover { lost, user, key, .. } => {
+            Self::Recover { lost, user, key, tls, .. } => {
+                roster.recover_tls_key(lost, user, tls.as_ref());
                 require(roster.owner(key).is_none(), Problem::KnownRecoveryKey)?;
                 let earlier = roster.users.remove(lost);
                 let roles = earlier
@@ -125,15 +175,7 @@ impl RosterChange {
                 let earlier = roster.listed.replace(Listed::default());
                 require(earlier.is_none(), Problem::Complete)
             }
-            Self::AddWorker { worker, key } => {
-                validate_key(key)?;
-                require(split_worker_name(worker).0.is_some(), Problem::WorkerName)?;
-                let earlier = workers(roster)?.insert(worker.clone(), key.clone());
-                require(
-                    earlier.as_ref() != Some(key),
-                    Problem::WorkerListed { worker: worker.clone() },
-                )
-            }
+            Self::AddWorker { worker, key } => add_worker(roster, worker, key),
             Self::RemoveWorker { worker } => require(
                 workers(roster)?.remove(worker).is_some(),
                 Problem::WorkerNotListed { worker: worker.clone() },
@@ -147,6 +189,8 @@ impl fmt::Display for RosterChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let owned =
             |user: &OperatorId, key: &PublicKey| format!("{user}'s key {}", key.fingerprint());
+        let and =
+            |tls: &Option<TlsKey>| tls.as_ref().map(|it| format!(" and {it}")).unwrap_or_default();
         match self {
             Self::Start { keys } => {
                 let keys = comma_list(keys.iter().map(|(user, key)| owned(user, key)));
@@ -155,7 +199,17 @@ impl fmt::Display for RosterChange {
             Self::Found { user, key } => {
                 write!(f, "turn signed approvals on with {}", owned(user, key))
             }
-            Self::AddKey { user, key } => write!(f, "add {}", owned(user, key)),
+            Self::AddKey { user, key, tls } => write!(f, "add {}{}", owned(user, key), and(tls)),
+            Self::Admit { workers, tls_keys } => {
+                let workers = workers.iter().map(|(name, key)| {
+                    format!("the worker {name} with the key {}", key.fingerprint())
+                });
+                let keys = tls_keys
+                    .iter()
+                    .flat_map(|(user, keys)| keys.iter().map(move |it| format!("{user}'s {it}")));
+                write!(f, "admit {}", comma_list(workers.chain(keys)))
+            }
+            Self::RemoveTlsKey { user, key } => write!(f, "remove {user}'s TLS key {key}"),
             Self::RemoveKey { user, key } => write!(f, "remove {}", owned(user, key)),
             Self::Complete => f.write_str("name all users, services and workers in the roster"),
             Self::AddWorker { worker, key } => {
@@ -164,9 +218,14 @@ impl fmt::Display for RosterChange {
             Self::RemoveWorker { worker } => write!(f, "remove the worker {worker}"),
             Self::Suspend { user } => write!(f, "suspend {user}"),
             Self::Reinstate { user } => write!(f, "reinstate {user}"),
-            Self::Recover { lost, user, key, unsigned } => {
+            Self::Recover { lost, user, key, unsigned, tls } => {
                 let note = if *unsigned { ", without any signature" } else { "" };
-                write!(f, "recovery: replace all keys of {lost} with {}{note}", owned(user, key))
+                write!(
+                    f,
+                    "recovery: replace all keys of {lost} with {}{}{note}",
+                    owned(user, key),
+                    and(tls)
+                )
             }
             Self::Settings { was, becomes } => {
                 let pairs = was.described().into_iter().zip(becomes.described());
@@ -218,6 +277,25 @@ fn workers(roster: &mut Roster) -> Result<&mut BTreeMap<String, PublicKey>, Refu
         Some(_) => Err(refusal(Problem::EveryWorkerAdmitted)),
         None => Err(refusal(Problem::Incomplete)),
     }
+}
+
+fn add_worker(roster: &mut Roster, worker: &str, key: &PublicKey) -> Result<(), Refusal> {
+    validate_key(key)?;
+    require(split_worker_name(worker).0.is_some(), Problem::WorkerName)?;
+    let earlier = workers(roster)?.insert(worker.to_owned(), key.clone());
+    require(earlier.as_ref() != Some(key), Problem::WorkerListed { worker: worker.to_owned() })
+}
+
+fn add_tls_keys<'a>(
+    roster: &mut Roster,
+    user: &OperatorId,
+    keys: impl IntoIterator<Item = &'a TlsKey>,
+) -> Result<(), Refusal> {
+    roster.add_tls_keys(user, keys.into_iter().cloned());
+    require(
+        roster.tls_keys_of(user).count() <= KEYS_PER_USER_MAX,
+        Problem::TooManyKeys { user: user.clone() },
+    )
 }
 
 fn add_key(roster: &mut Roster, user: &OperatorId, key: &PublicKey) -> Result<(), Refusal> {

@@ -5,7 +5,9 @@ use crate::model::application::ServiceGrants;
 use crate::model::config::ClusterConfig;
 use crate::model::session::split_worker_name;
 use crate::model::statement::action;
+use crate::model::tls_key::{NO_REGION, TlsKey, TlsKeys};
 use crate::model::users::{OperatorId, Person};
+use crate::types::position::Hash;
 use crate::types::ssh::PublicKey;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -20,6 +22,10 @@ pub struct Listed {
     pub services: ServiceGrants,
     /// The key of each worker, by a name such as `us-east-1/w1`. Empty while the quorum is one.
     pub workers: BTreeMap<String, PublicKey>,
+    /// The TLS keys that users have signed for a user or service.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, Vec<TlsKey>>))]
+    pub tls_keys: TlsKeys,
 }
 
 impl Roster {
@@ -47,6 +53,44 @@ impl Roster {
         }
     }
 
+    pub fn tls_keys_of(&self, user: &OperatorId) -> impl Iterator<Item = &TlsKey> + use<'_> {
+        self.listed.as_ref().and_then(|it| it.tls_keys.get(user)).into_iter().flatten()
+    }
+
+    pub fn add_tls_keys(&mut self, user: &OperatorId, keys: impl IntoIterator<Item = TlsKey>) {
+        let Some(listed) = &mut self.listed else { return };
+        keys.into_iter()
+            .for_each(|key| _ = listed.tls_keys.entry(user.clone()).or_default().insert(key));
+    }
+
+    pub fn remove_tls_key(&mut self, user: &OperatorId, key: Hash) {
+        let Some(listed) = &mut self.listed else { return };
+        listed.tls_keys.retain(|id, keys| {
+            keys.retain(|it| id != user || it.key != key);
+            !keys.is_empty()
+        });
+    }
+
+    /// Changes the TLS keys for a recovery. One user can recover keys alone, so a recovery gives no new region.
+    pub fn recover_tls_key(&mut self, lost: &OperatorId, user: &OperatorId, new: Option<&TlsKey>) {
+        let Some(listed) = self.listed.as_mut().filter(|_| new.is_some() || lost != user) else {
+            return;
+        };
+        let earlier = listed.tls_keys.remove(lost).unwrap_or_default();
+        let Some(TlsKey { region, key }) = new.cloned() else { return };
+        let region =
+            if earlier.iter().any(|it| it.region == region) { region } else { NO_REGION.into() };
+        listed.tls_keys.insert(user.clone(), [TlsKey { region, key }].into());
+    }
+
+    /// Drops the TLS keys of the users and services that have left.
+    pub fn prune_tls_keys(&mut self) {
+        let Some(Listed { keyless, services, tls_keys, .. }) = &mut self.listed else { return };
+        tls_keys.retain(|id, _| {
+            self.users.contains_key(id) || keyless.contains_key(id) || id.is_among(services)
+        });
+    }
+
     /// Takes a user off the list of those without a key, and returns the roles that were listed.
     pub fn remove_keyless(&mut self, user: &OperatorId) -> Option<Person> {
         self.listed.as_mut()?.keyless.remove(user)
@@ -62,5 +106,6 @@ impl Roster {
             before.regions.contains_key(region) && !config.regions.contains_key(region)
         };
         listed.workers.retain(|name, _| !split_worker_name(name).0.is_some_and(is_removed));
+        self.prune_tls_keys();
     }
 }

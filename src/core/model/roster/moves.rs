@@ -5,6 +5,7 @@ use crate::model::promotion::Kind;
 use crate::model::scope::{Mode, ScopeId};
 use crate::model::statement::{SignedStatement, action};
 use crate::model::users::{OperatorId, Role};
+use crate::types::position::Hash;
 use crate::types::region::RegionName;
 use crate::types::ssh::SshError;
 use crate::types::token::Token;
@@ -27,6 +28,15 @@ pub struct MoveProof {
     pub signed: Option<SignedStatement>,
 }
 
+/// A signed statement whose request was denied, was cancelled or has otherwise ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct EndedStatement {
+    pub hash: Hash,
+    /// The token of the scope's latest epoch at that time. The statement proves no later move.
+    pub token: Token,
+}
+
 /// The reason why a move is not proven.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum MoveError {
@@ -46,6 +56,8 @@ pub enum MoveError {
     TooFewSigners { has: u32, needs: u32 },
     #[error("the signed statement was for an earlier epoch, or has been used")]
     Replayed,
+    #[error("the signed request was denied, was cancelled or has expired")]
+    Ended,
 }
 
 impl MoveProof {

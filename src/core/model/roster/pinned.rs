@@ -7,16 +7,19 @@
 
 use super::chain::{ChainError, RosterChain};
 use super::moves::{MoveError, MoveProof};
+use crate::model::roster::moves::EndedStatement;
 use crate::model::scope::{Epoch, ScopeId};
 use crate::model::statement::{SignedStatement, Statement, action};
 use crate::types::position::Hash;
 use crate::types::region::RegionName;
 use crate::types::token::Token;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The number of used statements that are remembered for each scope.
 const USED_STATEMENTS_MAX: usize = 256;
+/// The same for ended statements. None is ever dropped, because a dishonest node could then push out the real ones.
+const ENDED_STATEMENTS_MAX: usize = 4096;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PinnedRoster {
@@ -36,6 +39,9 @@ pub struct VerifiedHolder {
     moved_at: Token,
     /// The [`use_of`] each statement that names no token and has been carried out, oldest first.
     used: VecDeque<Hash>,
+    /// The hashes of the statements that any node has reported as ended.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    ended: BTreeSet<Hash>,
 }
 
 impl PinnedRoster {
@@ -85,6 +91,7 @@ impl PinnedRoster {
             roster: rule.since,
             moved_at: Token::NONE,
             used: VecDeque::new(),
+            ended: BTreeSet::new(),
         });
         if holder.roster < rule.since {
             // The scope was retired and added again.
@@ -108,6 +115,15 @@ impl PinnedRoster {
         Ok(())
     }
 
+    /// Remembers ended statements. One that may prove an epoch which this worker has yet to accept is left for later.
+    pub fn note_ended(&mut self, scope: &ScopeId, ended: &[EndedStatement]) {
+        let Some(holder) = self.holders.get_mut(scope) else { return };
+        let room = ENDED_STATEMENTS_MAX.saturating_sub(holder.ended.len());
+        holder.ended.extend(
+            ended.iter().filter(|it| it.token <= holder.token).map(|it| it.hash).take(room),
+        );
+    }
+
     /// Returns whether a region may write a scope. Any region may until a roster is pinned.
     pub fn may_write(&self, scope: &ScopeId, region: &RegionName) -> bool {
         self.chain.current().is_none()
@@ -124,7 +140,14 @@ impl VerifiedHolder {
                 statement.parse::<Token>("epoch").is_some_and(|signed_at| signed_at < self.moved_at)
                     || use_of(statement, &proof.to).is_some_and(|it| self.used.contains(&it))
             });
-        if is_replayed && !proof.is_automatic(chain) { Err(MoveError::Replayed) } else { Ok(()) }
+        let has_ended =
+            proof.signed.as_ref().is_some_and(|it| self.ended.contains(&it.statement.hash()));
+        match () {
+            () if proof.is_automatic(chain) => Ok(()),
+            () if is_replayed => Err(MoveError::Replayed),
+            () if has_ended => Err(MoveError::Ended),
+            () => Ok(()),
+        }
     }
 
     fn mark_used(&mut self, proof: &MoveProof) {

@@ -5,13 +5,14 @@ use super::{Roster, RosterSettings, RosterUser, StandingRule};
 use crate::model::notify::OnSilence;
 use crate::model::scope::{Mode, ScopeId};
 use crate::model::statement::Statement;
+use crate::model::tls_key::{TlsKey, TlsKeys};
 use crate::model::users::{Grant, OperatorId, Person, Role};
 use crate::types::time::Millis;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
 const NONE: &str = "none";
-const KEYS: [&str; 14] = [
+const KEYS: [&str; 15] = [
     "entry",
     "previous",
     "quorum",
@@ -26,6 +27,7 @@ const KEYS: [&str; 14] = [
     "keyless",
     "service",
     "worker",
+    "tls key",
 ];
 
 impl Roster {
@@ -48,7 +50,7 @@ impl Roster {
         for (id, rule) in &self.rules {
             statement.push("rule", format_args!("{id} {}", rule_text(rule)));
         }
-        let Some(Listed { keyless, services, workers }) = &self.listed else { return };
+        let Some(Listed { keyless, services, workers, tls_keys }) = &self.listed else { return };
         statement.push("complete", "yes");
         for (id, roles) in keyless {
             statement.push("keyless", user_text(id, roles));
@@ -58,6 +60,11 @@ impl Roster {
         }
         for (name, key) in workers {
             statement.push("worker", format_args!("{name} {key}"));
+        }
+        for (id, keys) in tls_keys {
+            keys.iter().for_each(|it| {
+                statement.push("tls key", format_args!("{id} {} {}", it.region, it.key))
+            });
         }
     }
 
@@ -109,7 +116,16 @@ fn read_listed(statement: &Statement) -> Option<Listed> {
         let (name, key) = line.split_once(' ')?;
         Some((name.to_owned(), key.parse().ok()?))
     };
+    let mut tls_keys = TlsKeys::new();
+    for line in statement.all("tls key") {
+        let [id, region, key] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
+        tls_keys
+            .entry(id.into())
+            .or_default()
+            .insert(TlsKey { region: region.into(), key: key.parse().ok()? });
+    }
     Some(Listed {
+        tls_keys,
         keyless: statement.all("keyless").map(read_user).collect::<Option<_>>()?,
         services: statement.all("service").map(service).collect::<Option<_>>()?,
         workers: statement.all("worker").map(worker).collect::<Option<_>>()?,

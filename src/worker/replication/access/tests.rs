@@ -1,6 +1,6 @@
 use super::*;
 use crate::storage::fenced_log::fence::tests::Host;
-use crate::testkit::fixtures::{directive, id, user_table};
+use crate::testkit::fixtures::{self, directive, user_table};
 use crate::testkit::{EAST, EU, WEST, warm};
 use cryptorun_core::controller::directive::Directive;
 use cryptorun_core::model::command::Renewed;
@@ -12,6 +12,10 @@ use cryptorun_platform::clock::ManualClock;
 
 pub(crate) fn session() -> Arc<SessionState> {
     SessionState::new(Arc::new(ManualClock::new(WallTime(0))))
+}
+
+fn id(class: IdentityClass, name: &str) -> Peer {
+    Peer::named(([127, 0, 0, 1], 0).into(), fixtures::id(class, name))
 }
 
 fn access(session: &Arc<SessionState>, home: Option<&str>) -> Arc<Access> {
@@ -41,9 +45,11 @@ fn removed_user_is_denied_once_the_new_table_arrives() {
     assert!(access.check_read(&ana, None).unwrap_err().to_string().contains("role reader"));
     session.set_people(user_table(4, &[("ana", None)]));
     assert!(access.check_read(&ana, None).is_err(), "an older table changes nothing");
-    for class in [IdentityClass::Worker, IdentityClass::Node] {
-        assert_eq!(access.check_read(&id(class, "1"), Some(&warm())), Ok(()), "{class:?}");
-    }
+    assert_eq!(access.check_read(&id(IdentityClass::Worker, "1"), Some(&warm())), Ok(()));
+    assert!(matches!(
+        access.check_read(&id(IdentityClass::Node, "1"), None),
+        Err(Denied::NotAUser(_))
+    ));
 }
 
 #[test]

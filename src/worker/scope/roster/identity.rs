@@ -1,7 +1,8 @@
 //! Proves to the cluster that this worker is the one that the roster lists, and keeps the other workers out.
 //!
 //! The worker's key is first derived from its TLS key, so that a worker with a new disk and its old certificate is
-//! still known. It is then kept in the data folder, so that a worker with a new TLS key and its old disk is too.
+//! still known. It is then kept in the data folder, so that a worker with a new TLS key and its old disk is too. Such a
+//! worker also offers the key that follows from its new TLS key, and takes it once the roster lists it.
 
 use super::RosterGuard;
 use cryptorun_client::session::client::SessionClient;
@@ -11,7 +12,7 @@ use cryptorun_core::model::refusal::UNLISTED_WORKER;
 use cryptorun_core::model::roster::pinned::PinnedRoster;
 use cryptorun_core::model::worker_key::{TlsKeyProof, admitted_tls_keys};
 use cryptorun_core::types::position::Hash;
-use cryptorun_core::types::ssh::PrivateKey;
+use cryptorun_core::types::ssh::{PrivateKey, PublicKey};
 use cryptorun_platform::disk::{self, Disk};
 use cryptorun_platform::tls::TlsStore;
 use futures_util::future::BoxFuture;
@@ -33,6 +34,8 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(3600);
 pub struct TlsIdentity {
     /// A secret that follows from the private key.
     pub secret: [u8; 32],
+    /// Whether the private key was created on this host from an enrollment.
+    pub is_enrolled: bool,
     /// The hash of the public key, which changes when a certificate with a new key is loaded.
     pub key: watch::Receiver<Hash>,
 }
@@ -40,39 +43,72 @@ pub struct TlsIdentity {
 impl TlsIdentity {
     /// Returns the identity of a worker that runs without TLS, as in a simulation.
     pub fn without_tls(name: &str) -> Self {
-        Self { secret: Hash::of(name.as_bytes()).0, key: watch::channel(Hash::ZERO).1 }
+        Self {
+            secret: Hash::of(name.as_bytes()).0,
+            is_enrolled: false,
+            key: watch::channel(Hash::ZERO).1,
+        }
     }
 }
 
 pub struct WorkerIdentity {
     /// The worker's region and id, such as `us-east-1/w1`.
     name: String,
-    key: PrivateKey,
-    tls_key: watch::Receiver<Hash>,
+    /// The saved key, if it is not the derived one.
+    earlier: Option<PrivateKey>,
+    derived: PrivateKey,
+    tls: TlsIdentity,
+    disk: Arc<dyn Disk>,
 }
 
 impl WorkerIdentity {
     /// Reads the worker's key, or derives and saves it. A worker that cannot save its key still starts.
-    pub fn load(disk: &dyn Disk, name: String, tls: TlsIdentity) -> Self {
-        let path = Path::new(KEY_FILE);
+    pub fn load(disk: Arc<dyn Disk>, name: String, tls: TlsIdentity) -> Self {
+        let (path, derived) = (Path::new(KEY_FILE), PrivateKey::from_seed(tls.secret));
         let saved = disk.read(path).and_then(|bytes| {
             PrivateKey::from_openssh(&String::from_utf8_lossy(&bytes))
                 .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
         });
-        let key = saved.unwrap_or_else(|error| {
-            let key = PrivateKey::from_seed(tls.secret);
-            // A file that cannot be read now may be the only copy of the listed key.
-            let saved = match error.kind() {
-                io::ErrorKind::NotFound => disk::replace(disk, path, key.to_openssh().as_bytes()),
-                _ => Err(error),
-            };
-            if let Err(error) = saved {
-                tracing::warn!(%error, file = KEY_FILE, "cannot use the worker's key file; deriving the key from the TLS key");
-            }
-            key
+        let (earlier, error) = match saved {
+            Ok(key) => (Some(key).filter(|it| it.public_key() != derived.public_key()), None),
+            Err(error) => (None, Some(error)),
+        };
+        let identity = Self { name, earlier, derived, tls, disk };
+        // A file that cannot be read now may be the only copy of the listed key.
+        let error = error.and_then(|it| {
+            if it.kind() == io::ErrorKind::NotFound { identity.save().err() } else { Some(it) }
         });
-        tracing::info!(worker = name, key = key.public_key().fingerprint(), "worker key loaded");
-        Self { name, key, tls_key: tls.key }
+        if let Some(error) = error {
+            tracing::warn!(%error, file = KEY_FILE, "cannot use the worker's key file; deriving the key from the TLS key");
+        }
+        let successor =
+            identity.earlier.is_some().then(|| identity.derived.public_key().fingerprint());
+        tracing::info!(
+            worker = identity.name,
+            key = identity.key().fingerprint(),
+            successor,
+            "worker key loaded"
+        );
+        identity
+    }
+
+    fn key(&self) -> PublicKey {
+        self.earlier.as_ref().unwrap_or(&self.derived).public_key()
+    }
+
+    fn save(&self) -> io::Result<()> {
+        disk::replace(&*self.disk, Path::new(KEY_FILE), self.derived.to_openssh().as_bytes())
+    }
+
+    /// Gives up the earlier key if the roster lists the derived one.
+    fn follow(&mut self, pinned: &PinnedRoster) {
+        let listed = pinned.chain.current().and_then(|it| it.workers()?.get(&self.name));
+        if self.earlier.is_some()
+            && listed == Some(&self.derived.public_key())
+            && self.save().is_ok()
+        {
+            self.earlier = None;
+        }
     }
 
     /// Returns the task that offers the key: while there is no session, after a change of the TLS key, and hourly.
@@ -84,15 +120,32 @@ impl WorkerIdentity {
     ) -> BoxFuture<'static, ()> {
         let offers = async move {
             let (mut sessions, mut was_unlisted) = (client.watch_session(), false);
+            let mut pinned = guard.pinned.subscribe();
             loop {
-                let has_session = sessions.borrow_and_update().is_some();
-                let proof =
-                    TlsKeyProof::new(&self.key, &self.name, *self.tls_key.borrow_and_update());
-                let answer = client.offer_worker_key(&proof).await;
+                self.follow(&pinned.borrow_and_update());
+                let (has_session, tls_key) =
+                    (sessions.borrow_and_update().is_some(), *self.tls.key.borrow_and_update());
+                let proof = |key, is_enrolled| TlsKeyProof {
+                    is_enrolled,
+                    ..TlsKeyProof::new(key, &self.name, tls_key)
+                };
+                let earlier = match &self.earlier {
+                    Some(key) => Some(client.offer_worker_key(&proof(key, false)).await),
+                    None => None,
+                };
+                // Without the earlier key's offer, the cluster would take the derived key for a stranger's.
+                let answer = match earlier {
+                    Some(unanswered)
+                        if !matches!(unanswered, Answer::Done(_) | Answer::Refused(_)) =>
+                    {
+                        unanswered
+                    }
+                    _ => client.offer_worker_key(&proof(&self.derived, self.tls.is_enrolled)).await,
+                };
                 let is_unlisted =
                     matches!(&answer, Answer::Refused(it) if it.name() == UNLISTED_WORKER);
                 if is_unlisted && !was_unlisted {
-                    let key = self.key.public_key().fingerprint();
+                    let key = self.derived.public_key().fingerprint();
                     tracing::warn!(
                         worker = self.name,
                         key,
@@ -106,7 +159,8 @@ impl WorkerIdentity {
                     tokio::time::sleep(if is_accepted { REPEAT_INTERVAL } else { RETRY_INTERVAL });
                 tokio::select! {
                     biased;
-                    Ok(()) = self.tls_key.changed() => {}
+                    Ok(()) = self.tls.key.changed() => {}
+                    Ok(()) = pinned.changed(), if self.earlier.is_some() => {}
                     Ok(()) = sessions.changed() => {}
                     () = wait => {}
                 }
@@ -155,7 +209,7 @@ mod tests {
         let key = |disk: usize, tls_key: &str| {
             let (disk, tls) =
                 (RealDisk::new(folders[disk].path()), TlsIdentity::without_tls(tls_key));
-            WorkerIdentity::load(&disk, "east/w".to_owned(), tls).key.public_key()
+            WorkerIdentity::load(Arc::new(disk), "east/w".to_owned(), tls).key()
         };
         let first = key(0, "first");
         assert_eq!([key(0, "second"), key(1, "first")], [first.clone(), first.clone()]);

@@ -12,7 +12,7 @@ use crate::model::roster::RosterSettings;
 use crate::model::roster::change::RosterChange;
 use crate::model::rules::{RuleDiff, RuleId};
 use crate::model::statement::{ProposalId, Purpose};
-use crate::model::user_certificate::UserCertificate;
+use crate::model::tls_key::SeenCertificate;
 use crate::model::users::Actor;
 use crate::types::ssh::PrivateKey;
 use crate::types::time::Millis;
@@ -85,7 +85,13 @@ fn removal_of_a_worker() -> RosterChange {
 
 fn recovery() -> RosterChange {
     let key = key("new").public_key();
-    RosterChange::Recover { lost: "ben".into(), user: "ben".into(), key, unsigned: false }
+    RosterChange::Recover {
+        lost: "ben".into(),
+        user: "ben".into(),
+        key,
+        unsigned: false,
+        tls: None,
+    }
 }
 
 #[test]
@@ -94,7 +100,8 @@ fn requests_carry_a_link_only_if_there_is_an_approval_page() {
         let has_page = approval_page.is_some();
         let settings = RosterSettings { approval_page, break_glass: false, ..Default::default() };
         let mut world = signed_world(&["ben"], Some(settings));
-        let change = RosterChange::AddKey { user: "eve".into(), key: key("eve").public_key() };
+        let change =
+            RosterChange::AddKey { user: "eve".into(), key: key("eve").public_key(), tls: None };
         let rule = request(&mut world, "ana", change);
         sign(&mut world, &["ana"], rule);
         let link = latest(&world, NoticeEvent::Asked).link;
@@ -179,7 +186,8 @@ fn change_that_needs_only_its_requester_pages_only_if_it_stays_unsigned() {
 #[test]
 fn new_key_of_a_colleague_wakes_no_user() {
     let mut world = signed_world(&["ben"], None);
-    let change = RosterChange::AddKey { user: "eve".into(), key: key("eve").public_key() };
+    let change =
+        RosterChange::AddKey { user: "eve".into(), key: key("eve").public_key(), tls: None };
     let rule = request(&mut world, "eve", change);
     assert_eq!(deliver(&mut world, rule), ["asked pager false"]);
 }
@@ -205,7 +213,7 @@ fn team_is_warned_about_an_approvers_certificate_until_it_is_renewed() {
     let record = |world: &mut World, user: &str| {
         let seen_at = world.wall();
         let (renew_from, until) = (seen_at + Millis::days(60), seen_at + Millis::days(90));
-        let seen = UserCertificate { user: user.into(), seen_at, renew_from, until };
+        let seen = SeenCertificate { user: user.into(), tls: None, seen_at, renew_from, until };
         world.propose(Actor::Node(1), Command::RecordCertificate(seen)).answer.unwrap();
     };
     let warnings = |world: &World| {
@@ -214,13 +222,13 @@ fn team_is_warned_about_an_approvers_certificate_until_it_is_renewed() {
             .map(|it| it.summary)
             .collect::<Vec<_>>()
     };
-    for user in ["ben", "guest"] {
+    for user in ["ben", "stranger"] {
         record(&mut world, user);
     }
     skip(&mut world, Millis::days(59));
     assert_eq!(warnings(&world), [""; 0]);
     skip(&mut world, Millis::days(1));
-    assert!(matches!(&warnings(&world)[..], [only] if only.contains("approver ben expires")));
+    assert!(matches!(&warnings(&world)[..], [only] if only.contains("certificate of ben expires")));
     record(&mut world, "ben");
     assert_eq!(warnings(&world), [""; 0]);
 }

@@ -102,7 +102,7 @@ fn second_key_of_a_new_cluster_lists_the_workers_that_run() {
     world.advance(Millis::secs(2));
     assert_eq!((world.machine.listed_workers(), world.machine.live_workers().count()), (None, 3));
     world.announce(&act(MARK_LOST, "a file")).unwrap();
-    let second = RosterChange::AddKey { user: "ben".into(), key: public("ben") };
+    let second = RosterChange::AddKey { user: "ben".into(), key: public("ben"), tls: None };
     world.agree(RuleDiff::Roster(second), &["root"]);
     world.advance(Millis::secs(30));
     assert_eq!(world.machine.listed_workers().unwrap().len(), 3);

@@ -74,7 +74,11 @@ fn signature_counts_only_for_its_request_epoch_and_cluster() {
 fn user_with_two_keys_counts_once_even_through_a_relay() {
     let mut world = World::signed(&["root", "ben"]);
     world.agree(
-        RuleDiff::Roster(RosterChange::AddKey { user: "root".into(), key: public("phone") }),
+        RuleDiff::Roster(RosterChange::AddKey {
+            user: "root".into(),
+            key: public("phone"),
+            tls: None,
+        }),
         &["root", "ben"],
     );
     let request = world.request_switchover(WEST);

@@ -14,6 +14,7 @@ fn forge(world: &World, region: &str, proof: Option<&MoveProof>) -> Result<(), M
     let last = world.scope().epoch().unwrap().clone();
     let epoch = Epoch { token: last.token.next(), region: region.into(), ..last };
     let mut pinned = world.workers[EU].pinned.clone();
+    pinned.note_ended(&warm(), &world.scope().ended_statements);
     let result = pinned.check_epoch(&warm(), Some(&epoch), 1, proof);
     assert_eq!(pinned.may_write(&warm(), &region.into()), result.is_ok());
     result
@@ -181,4 +182,23 @@ fn only_the_workers_settings_replace_a_pinned_roster() {
     assert_eq!(pinned.chain, own);
     pinned.update(&other.statements(), other.first_hash()).unwrap();
     assert_eq!(pinned.chain, other);
+}
+
+#[test]
+fn cancelled_request_moves_nothing() {
+    use crate::model::command::CancelRules;
+    let world = &mut World::signed(&["root", "ben"]);
+    let at = world.wall() + Millis::mins(60);
+    let scheduled = RuleDiff::Switchover { scope: warm(), to: WEST.into(), at };
+    for change in [scheduled, RuleDiff::Drill(crate::machine::tests::drills::plan(world))] {
+        let request @ ProposalId::Rule(rule) = id_of(world.propose_rule("root", change)) else {
+            panic!()
+        };
+        let proof = proof_by(world, request, &["root", "ben"]);
+        world.sign("root", request).unwrap();
+        assert_eq!(forge(world, WEST, Some(&proof)), Ok(()));
+        world.run_as_user("root", Command::CancelRules(CancelRules { rule })).unwrap();
+        world.advance(Millis::secs(5));
+        assert_eq!(forge(world, WEST, Some(&proof)), Err(MoveError::Ended));
+    }
 }

@@ -127,7 +127,8 @@ fn adoption_continues_the_roster_of_the_lost_cluster() {
 fn certificate_of_a_worker_does_not_skip_the_delay_of_a_recovery() {
     let mut world = World::signed(&["root", "ben"]);
     let (lost, user) = ("ben".into(), "ben".into());
-    let recovery = RosterChange::Recover { lost, user, key: public("forged"), unsigned: false };
+    let recovery =
+        RosterChange::Recover { lost, user, key: public("forged"), unsigned: false, tls: None };
     let request = id_of(world.propose_rule("root", RuleDiff::Roster(recovery)));
     world.sign("root", request).unwrap();
     let entries = vec![world.machine.signed_statement(request).unwrap().clone()];
@@ -140,7 +141,7 @@ fn certificate_of_a_worker_does_not_skip_the_delay_of_a_recovery() {
 #[test]
 fn signature_of_a_request_that_has_ended_cannot_be_completed_and_offered() {
     let mut world = World::signed(&["root", "ben"]);
-    let change = RosterChange::AddKey { user: "eve".into(), key: public("eve") };
+    let change = RosterChange::AddKey { user: "eve".into(), key: public("eve"), tls: None };
     let request = id_of(world.propose_rule("root", RuleDiff::Roster(change)));
     world.sign("ben", request).unwrap();
     let mut signed = world.machine.signed_statement(request).unwrap().clone();

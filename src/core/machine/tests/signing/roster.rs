@@ -28,7 +28,7 @@ fn last_basis(world: &World) -> EntryBasis {
 }
 
 fn join(world: &mut World, key_name: &str) -> CommandResult {
-    let join = Join { key: public(key_name), certificate_request: "request".to_owned() };
+    let join = Join { key: public(key_name), certificate_request: "request".to_owned(), tls: None };
     world.propose(Actor::Service("invitation-1".to_owned()), Command::Join(join)).answer
 }
 
@@ -111,7 +111,7 @@ fn quorum_of_a_new_cluster_grows_to_two_as_users_join() {
 fn waiting_change_is_signed_again_after_another_has_changed_the_roster() {
     let mut world = World::signed(&["root", "ben"]);
     let add = |user: &str| {
-        RuleDiff::Roster(RosterChange::AddKey { user: user.into(), key: public(user) })
+        RuleDiff::Roster(RosterChange::AddKey { user: user.into(), key: public(user), tls: None })
     };
     let request = id_of(world.propose_rule("eve", add("eve")));
     world.sign("root", request).unwrap();
@@ -138,7 +138,11 @@ fn departure_is_refused_until_a_successor_has_a_key() {
         "first add another approver",
     );
     world.agree(
-        RuleDiff::Roster(RosterChange::AddKey { user: "eve".into(), key: public("eve") }),
+        RuleDiff::Roster(RosterChange::AddKey {
+            user: "eve".into(),
+            key: public("eve"),
+            tls: None,
+        }),
         &["root", "ben"],
     );
     world.agree(world.departure("ben"), &["root", "eve"]);
@@ -164,8 +168,11 @@ fn one_admin_suspends_and_two_users_reinstate() {
 fn suspending_the_other_of_two_users_gives_the_admin_no_power() {
     let mut world = World::signed(&["root", "ben"]);
     world.agree(suspension("ben"), &["root"]);
-    let second_key =
-        RuleDiff::Roster(RosterChange::AddKey { user: "eve".into(), key: public("forged") });
+    let second_key = RuleDiff::Roster(RosterChange::AddKey {
+        user: "eve".into(),
+        key: public("forged"),
+        tls: None,
+    });
     let request = id_of(world.propose_rule("root", second_key));
     world.sign("root", request).unwrap();
     assert_refused(world.sign("ben", request), "lacks the role approver");
@@ -208,7 +215,8 @@ fn recovery_waits_for_its_delay_and_can_be_denied() {
 fn suspension_ends_the_recovery_that_a_thief_has_requested() {
     let mut world = World::signed(&["root", "ben", "eve"]);
     let (lost, user) = ("ben".into(), "ben".into());
-    let recovery = RosterChange::Recover { lost, user, key: public("thief"), unsigned: true };
+    let recovery =
+        RosterChange::Recover { lost, user, key: public("thief"), unsigned: true, tls: None };
     let request = id_of(world.propose_rule("ben", RuleDiff::Roster(recovery)));
     world.agree(suspension("ben"), &["root"]);
     assert_eq!(world.outcome(request), "void: its requester is suspended");

@@ -148,7 +148,7 @@ impl Machine {
             RecordKey::Revocations => self.roster.signing.revoked.clear(),
             RecordKey::WorkerKeys => self.roster.worker_keys.clear(),
             RecordKey::LostSignatures => self.roster.lost_signatures.clear(),
-            RecordKey::UserCertificates => self.roster.user_certificates.clear(),
+            RecordKey::UserCertificates => self.roster.certificates.clear(),
             RecordKey::Drill(id) => drop(self.planned.drills.remove(id)),
             RecordKey::Job(id) => drop(self.leases.job_runs.remove(id)),
             RecordKey::Universe(id, venue) => {

@@ -99,7 +99,7 @@ impl CandleWatch {
 
     /// Returns the candles that have closed or become proven in the fork that this region serves to its own readers.
     fn due_in_fork(&mut self, handle: &ScopeHandle) -> Option<DueCandles> {
-        let is_local = self.peer.id.region == self.api.region.as_str();
+        let is_local = self.api.access.region_of(&self.peer) == self.api.region.as_str();
         let (after, _) = handle.candles().ok()?.isolated_rows().freshness().filter(|_| is_local)?;
         let before = self.fork_sent.replace(Arc::clone(&after));
         let before = before.unwrap_or_else(|| handle.sink.view().proofs);

@@ -93,7 +93,10 @@ impl TradeWatch {
             }
             let mut event = None;
             if self.sent_ids.get_mut(&trade.source).is_some_and(|ids| ids.insert(trade.id)) {
-                self.api.hot.check_residency(&trade.source, &self.peer.id.region).ok()?;
+                self.api
+                    .hot
+                    .check_residency(&trade.source, self.api.access.region_of(&self.peer))
+                    .ok()?;
                 let mut json = Vec::new();
                 write_json_row(&mut json, &to_table_trade(&trade), &mut times);
                 event = Some(Event::default().event("trade").data(String::from_utf8_lossy(&json)));
