@@ -26,6 +26,8 @@ struct ClockParams {
     rate_ppm: i64,
     /// The correction that a time daemon applies to the boot clock.
     slew_ppm: i64,
+    /// The kernel adds the time of a sleep to the boot clock without that correction.
+    is_asleep: bool,
     wall_offset_ms: i64,
 }
 
@@ -53,6 +55,7 @@ impl SimClock {
                 raw_ns: 0,
                 rate_ppm: rate,
                 slew_ppm: 0,
+                is_asleep: false,
                 wall_offset_ms: wall,
             }),
         }
@@ -83,13 +86,21 @@ impl SimClock {
         let (at_ns, params) = (self.now_ns(), *self.params());
         let scale = |ns: i128, ppm: i64| ns + ns * i128::from(ppm) / 1_000_000;
         let raw = scale(at_ns - params.at_ns, params.rate_ppm);
-        let (boot_ns, raw_ns) = (params.boot_ns + scale(raw, params.slew_ppm), params.raw_ns + raw);
+        let slew_ppm = if params.is_asleep { 0 } else { params.slew_ppm };
+        let (boot_ns, raw_ns) = (params.boot_ns + scale(raw, slew_ppm), params.raw_ns + raw);
         ClockParams { at_ns, boot_ns, raw_ns, ..params }
     }
 
-    /// Makes the oscillator miss a span that has just passed, as it does while the host sleeps.
-    pub fn skip_raw(&self, span: Duration) {
-        self.params().raw_ns -= i128::try_from(span.as_nanos()).unwrap_or(0);
+    pub fn fall_asleep(&self) {
+        let params = self.current();
+        *self.params() = ClockParams { is_asleep: true, ..params };
+    }
+
+    /// Ends a sleep of this length, which the oscillator has missed.
+    pub fn wake(&self, span: Duration) {
+        let params = self.current();
+        let raw_ns = params.raw_ns - i128::try_from(span.as_nanos()).unwrap_or(0);
+        *self.params() = ClockParams { is_asleep: false, raw_ns, ..params };
     }
 
     pub fn step_wall(&self, by_ms: i64) {

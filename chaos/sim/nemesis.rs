@@ -127,7 +127,7 @@ impl Nemesis {
             }
             Recovery::Thaw(address) => world.thaw(address),
             Recovery::Wake(address, span) => {
-                cluster.clock(address).skip_raw(span);
+                cluster.clock(address).wake(span);
                 world.thaw(address);
                 world.tally("host_slept");
                 // The first request after a sleep finds a lease that was valid before it.
@@ -261,7 +261,7 @@ impl Nemesis {
                 31..49 => self.random_partition(),
                 49..58 => self.degrade_network(),
                 58..70 => self.inject_disk_fault(cluster),
-                70..79 => self.freeze(),
+                70..79 => self.freeze(cluster),
                 79..86 => self.shift_clock(cluster),
                 86..91 => self.transfer_leadership(cluster),
                 91..94 => snapshot_random_node(cluster),
@@ -550,7 +550,7 @@ impl Nemesis {
     }
 
     /// Freezes a process or suspends its host, often for about the duration of a lease.
-    fn freeze(&mut self) {
+    fn freeze(&mut self, cluster: &mut Cluster) {
         let world = self.world.clone();
         let holder = self.holder().filter(|_| world.random_below(3) > 0);
         let address = match (holder, world.random_below(3)) {
@@ -566,11 +566,11 @@ impl Nemesis {
             return;
         }
         world.trace(format_args!("{address} stands still for {span:?}"));
-        let is_asleep = span.as_millis().is_multiple_of(3);
-        self.schedule(
-            span,
-            if is_asleep { Recovery::Wake(address, span) } else { Recovery::Thaw(address) },
-        );
+        if span.as_millis().is_multiple_of(3) {
+            cluster.clock(address).fall_asleep();
+            return self.schedule(span, Recovery::Wake(address, span));
+        }
+        self.schedule(span, Recovery::Thaw(address));
     }
 
     fn shift_clock(&mut self, cluster: &mut Cluster) {

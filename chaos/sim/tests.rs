@@ -56,7 +56,7 @@ fn assert_reaches(case: &str, seed: u64) {
 
 #[test]
 fn failover_of_a_holder_with_a_full_disk_is_no_false_failover() {
-    assert_reaches("failed_disk_failover", 202_701_080_030);
+    assert_reaches("failed_disk_failover", 113_154);
 }
 
 #[test]
