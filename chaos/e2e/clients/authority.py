@@ -123,7 +123,8 @@ class Trial:
         scopes = {
             it["scope"]: it["assigned"] for it in self.read("status")["scopes"] if not it["scope"].startswith("hot/")
         }
-        return self.read("config"), self.read("roster")["current"], scopes
+        # The version also counts each key that connects for the first time.
+        return self.read("config") | {"version": 0}, self.read("roster")["current"], scopes
 
     def attempt_changes_of_the_cluster(self) -> None:
         config = json.loads(self.world.run("config", "show", "-o", "json"))
