@@ -8,7 +8,7 @@ hosts:
   us-west-2: host2.example.com
   eu-west-1: host3.example.com
 
-# Roles: reader, operator, approver, admin. Each includes those before it. The role backup reads and takes backups.
+# Roles: reader, operator, approver, admin. Each includes those before it.
 # Two approvers or admins must sign a failover or a change. Name three, so that one can be away.
 users:
   ana: admin

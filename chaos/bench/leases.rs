@@ -222,6 +222,7 @@ fn session(key: &SessionKey, n: usize) -> Session {
         opened_at: LogTime(1_000),
         renew_seq: 0,
         renewed_at: LogTime(1_000),
+        rhythm: Default::default(),
         barred: false,
         report: WorkerReport::default(),
         stalled: BTreeMap::new(),

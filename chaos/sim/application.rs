@@ -21,6 +21,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
+use crate::signals::Fault;
+
 pub(crate) const SERVICE: &str = "scanner";
 const WORK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -43,6 +45,11 @@ pub(crate) async fn supervise(world: Arc<World>, region_id: u64) {
         let (tasks, leave) = start(&world, address, &clock);
         while is_region_up() {
             tokio::time::sleep(world.random_ms(200, 1000)).await;
+            if world.state().signal_faults.contains(&Fault::ApplicationFrozen(region_id)) {
+                tasks.freeze();
+            } else if world.theme == Theme::Signals {
+                tasks.thaw();
+            }
             match if has_faults() { world.random_below(120) } else { u64::MAX } {
                 0 => {
                     world.tally("application_killed");
@@ -136,6 +143,7 @@ async fn run_program(
         tenure.deadline().filter(|_| exits_at.is_none_or(|at| world.now() < at))
     {
         until = session.clock.true_time(deadline.0);
+        world.state().program_ran_at = world.now();
         world.emit_in_scope(&scope(), &Event::ProgramRuns { worker, token, until });
         if tenure.stop_reason().is_some() || leave.is_cancelled() {
             exits_at = exits_at.or_else(|| Some(world.now() + world.random_ms(0, 1500)));

@@ -118,7 +118,7 @@ fn config(world: &World) -> ClusterConfig {
     let quiet = world.theme.is_quiet();
     let people_needed = if world.random_below(4) == 0 && !directed { 1 } else { 2 };
     let mut scopes = BTreeMap::from([(warm_scope(), policy(&REGIONS, mode, people_needed))]);
-    let application = (!world.theme.is_directed()).then(application::scope);
+    let application = world.theme.has_application().then(application::scope);
     for id in world.scopes.iter().filter(|id| **id != warm_scope()).chain(&application) {
         let (primary, mode, people) = match id.tier {
             Tier::Hot => (id.group.as_str(), Mode::Auto, 1),
@@ -504,7 +504,7 @@ impl Cluster {
                 && ends().max().zip(ends().min()).is_some_and(|(a, b)| a - b <= 2)
                 && views.iter().all(|view| view.degraded.is_none() && view.highest_token >= granted)
         };
-        let is_held = self.world.theme.is_directed()
+        let is_held = !self.world.theme.has_application()
             || first.with_machine(|it| is_held_without_open_promotion(it, &application::scope()));
         let roster = first.with_machine(|it| it.roster_chain().last_hash());
         let accepts_cluster = |worker: &worker::WorkerHandle| {

@@ -185,7 +185,7 @@ impl Invariants {
             all.add::<steps_in_time::OverdueStepsEnd>("steps_in_time", None);
             all.add::<vacancies_reported::VacanciesReported>("vacancies_reported", None);
         }
-        let application = (!theme.is_directed()).then(crate::application::scope);
+        let application = theme.has_application().then(crate::application::scope);
         for id in scopes.iter().chain(&application) {
             let scope = Some(id);
             all.add::<one_holder::OneHolder>("one_holder", scope);

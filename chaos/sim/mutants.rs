@@ -356,8 +356,8 @@ impl Disk for LyingDisk {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
         self.wrap_disk.lock(path)
     }
-    fn free_bytes(&self, path: &Path) -> io::Result<u64> {
-        self.wrap_disk.free_bytes(path)
+    fn space(&self, path: &Path) -> io::Result<cryptorun_core::model::disk_space::DiskSpace> {
+        self.wrap_disk.space(path)
     }
     fn display_path(&self, path: &Path) -> PathBuf {
         self.wrap_disk.display_path(path)

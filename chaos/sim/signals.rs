@@ -3,6 +3,7 @@
 //! These runs use the shipped limits and intervals. The oracle reads data, pages and `status` as users do, and shares no
 //! logic with the product's effects or diagnoses.
 
+mod exposure;
 mod faults;
 mod judge;
 mod operator;
@@ -11,10 +12,11 @@ mod readers;
 use crate::cluster::{Cluster, NODES, region};
 use crate::directed::{other_regions, randomize_leader, transfer_leadership, wait_until_stable};
 use crate::invariants::data_complete;
+use crate::net::spawn;
 use crate::world::World;
 use cryptorun_core::model::scope::Tier;
 use cryptorun_platform::disk::CrashSurvival;
-use faults::Fault;
+pub(crate) use faults::Fault;
 use judge::Judge;
 use operator::Operator;
 use std::ops::Range;
@@ -30,16 +32,22 @@ const AFTERMATH: Duration = Duration::from_secs(40);
 
 /// Injects a combination of faults, and judges the signals until the cluster has recovered.
 pub(crate) async fn run(world: &Arc<World>, cluster: &mut Cluster) {
+    for region_id in NODES {
+        spawn(world, crate::application::supervise(world.clone(), region_id));
+    }
     if !wait_until_stable(world, cluster).await {
         return;
     }
     randomize_leader(world, cluster).await;
     sleep(world.random_ms(15_000, 35_000)).await;
-    let plan = plan(world);
+    let (plan, repeats) = match world.random_below(6) {
+        0 => intermittent_plan(world, cluster),
+        _ => (plan(world), 0),
+    };
     world.trace(format_args!("fault plan: {plan:?}"));
     let end = plan.iter().map(|(_, span)| span.end).max().unwrap_or_default();
     let (mut judge, mut operator) =
-        (Judge::new(world, faults::count_causes(&plan)), Operator::new(world));
+        (Judge::new(world, faults::count_causes(&plan) - repeats), Operator::new(world));
     judge.observe(cluster).await;
     let (mut active, mut last_trouble) = (Vec::new(), end);
     while world.now() < last_trouble + AFTERMATH && !world.has_violation() {
@@ -78,6 +86,25 @@ fn plan(world: &World) -> Vec<(Fault, Range<Duration>)> {
         (Fault::random(world), start..start + lasting)
     };
     (0..count).map(draw).collect()
+}
+
+/// Draws one fault that pauses briefly again and again. Also returns how many of its spells deserve no page of their own.
+fn intermittent_plan(world: &World, cluster: &Cluster) -> (Vec<(Fault, Range<Duration>)>, usize) {
+    let holder =
+        cluster.query_leader(|it| it.scopes()[&crate::application::scope()].assigned.clone());
+    let holder =
+        NODES.into_iter().find(|id| holder.as_ref().is_some_and(|it| it.as_str() == region(*id)));
+    let own = *world.pick(&NODES);
+    let fault = *world.pick(&[
+        Fault::ApplicationFrozen(holder.unwrap_or(own)),
+        Fault::WorkerFrozen(own),
+        Fault::ReadsFail(own),
+    ]);
+    let on = world.random_ms(21_000, *world.pick(&[40_000, 60_000, 200_000]));
+    let (period, start) = (on + STEP + world.random_ms(0, on.as_millis() as u64 / 10), world.now());
+    let count = 330 / period.as_secs() as u32 + 1;
+    let spells = (0..count).map(|it| (fault, start + period * it..start + period * it + on));
+    (spells.collect(), if on.as_secs() < 60 { count as usize - 1 } else { 0 })
 }
 
 /// Runs a healthy cluster with routine restarts and switchovers, which must open no incident's page.

@@ -115,6 +115,10 @@ impl fmt::Display for Theme {
 
 impl Theme {
     /// Returns whether the run follows a script instead of injecting random faults.
+    pub fn has_application(self) -> bool {
+        !self.is_directed() || self == Self::Signals
+    }
+
     pub fn is_directed(self) -> bool {
         matches!(self, Self::Label(_) | Self::Boundary(_) | Self::Story(_))
             || self.has_shipped_timers()
@@ -187,6 +191,10 @@ pub(crate) struct State {
     /// The notifications that were delivered.
     pub delivered_notices: Vec<DeliveredNotice>,
     /// The events that the pager has received and the signals oracle has not read yet.
+    /// The faults of the signals oracle that are in effect.
+    pub signal_faults: Vec<crate::signals::Fault>,
+    /// When a program last did work under the application's lease.
+    pub program_ran_at: Duration,
     pub pager_events: Vec<(Duration, NoticeSent)>,
     /// The notification drivers that currently fail every delivery.
     pub failing_drivers: BTreeSet<String>,

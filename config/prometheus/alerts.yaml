@@ -278,30 +278,6 @@ groups:
           do: "cryptorun cluster certs names it; renew it now, because its process is rejected once it expires"
           runbook: docs/runbooks/rotate-certificates.md
 
-      - alert: CryptorunBackupMissing
-        # One alert for each region whose backups fail, and one for each scope that no region's backup has.
-        expr: >-
-          max by (region) (cryptorun_backup_age_seconds) > 2 * 86400
-          or (
-            min by (tier, group) (cryptorun_scope_backup_age_seconds) == +Inf
-            unless on (tier, group) (cryptorun_scope_backup_age_seconds and on (region) cryptorun_backup_age_seconds == +Inf)
-          ) and on () count(cryptorun_backup_age_seconds)
-        for: 30m
-        labels: { severity: ticket }
-        annotations:
-          summary: "no complete backup in two days of {{ $labels.region }}{{ with $labels.tier }}{{ . }}/{{ $labels.group }}{{ end }}"
-          do: "cryptorun status shows each scope's backup, and the log of the backup job shows why it fails"
-          runbook: docs/runbooks/lost-hosts.md
-
-      - alert: CryptorunBackupDamaged
-        expr: max by (region) (cryptorun_backup_damaged_files) > 0
-        for: 5m
-        labels: { severity: ticket }
-        annotations:
-          summary: "the last backup of {{ $labels.region }} has damaged files"
-          do: "take a new backup, which replaces them, and check the storage of the backups"
-          runbook: docs/runbooks/lost-hosts.md
-
       - alert: CryptorunReviewWaits
         expr: max by (tier, group) (cryptorun_review_age_seconds) > 86400
         labels: { severity: ticket }

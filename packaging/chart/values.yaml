@@ -48,7 +48,7 @@ node:
   # Written by `deploy render`.
   settings: ""
 
-# The same keys. The environment, the volumes, `pod` and `podLabels` also apply to the backup job.
+# The same keys.
 worker:
   storage: 100Gi
   storageClass: ""
@@ -70,18 +70,10 @@ disruptionBudget:
   enabled: true
 
 backup:
-  # `deploy render` sets these two from `worker.backup` in deploy.yaml.
-  enabled: false
+  # `deploy render` sets this from `worker.backup` in deploy.yaml.
   folder: ""
   # The PersistentVolumeClaim that is mounted at the folder.
   claim: ""
-  # In UTC.
-  schedule: "17 2 * * *"
-  # A job that hangs or cannot be scheduled is ended after 20 hours, because it would block all later ones.
-  deadlineSeconds: 72000
-  existingSecret: { name: "", cert: tls.crt, key: tls.key, ca: ca.crt }
-  resources:
-    requests: { cpu: 100m, memory: 128Mi }
 
 # Objects for the Prometheus Operator, which scrape all regions and alert on them.
 prometheus:

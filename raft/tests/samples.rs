@@ -816,7 +816,7 @@ pub fn records() -> Vec<Record> {
     let fates = Fates { merged: 3, duplicate: 2, superseded: 1, quarantined: 0 };
     kept.push(Record::Reconciliation(Reconciliation {
         scope: warm_scope(),
-        order: Order { id: 812, forks: Hash([5; 32]) },
+        order: Order { id: 812, forks: Hash([5; 32]), is_automatic: false },
         by: "ana".into(),
         reason: "looked at them".into(),
         at,

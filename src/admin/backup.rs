@@ -49,9 +49,15 @@ pub struct BackupArgs {
 enum Verb {
     /// Take a backup while the worker runs, and delete the oldest ones
     Create {
-        /// Leave out the cluster's state, which needs the role `backup`
+        /// Leave out the cluster's state
         #[arg(long)]
         data_only: bool,
+        /// Go on although the destination has lost this worker's backups
+        #[arg(long)]
+        afresh: bool,
+        /// Run as the worker's child: also check the kept backups, and print only the cause of a failure
+        #[arg(long, hide = true)]
+        scheduled: bool,
     },
     /// List the backups, oldest first, with the data that each holds
     List,
@@ -80,14 +86,23 @@ struct BackupCommand<'a> {
 
 pub fn run(args: &BackupArgs) -> ExitCode {
     let result = BackupCommand::open(args).and_then(|mut job| match &args.verb {
-        Verb::Create { data_only } => job.create(*data_only),
+        Verb::Create { data_only, afresh, .. } => job.create(*data_only, *afresh),
         Verb::List => job.list(),
         Verb::Verify { name } => job.verify(name.as_deref()),
         Verb::Restore { name, replace } => job.restore(name.as_deref(), *replace),
     });
     let Err(failure) = result else { return ExitCode::SUCCESS };
-    cryptorun_platform::telemetry::write_error(&failure.text());
+    match args.is_scheduled() {
+        true => println!("{failure}"),
+        false => cryptorun_platform::telemetry::write_error(&failure.text()),
+    }
     failure.exit().into()
+}
+
+impl BackupArgs {
+    fn is_scheduled(&self) -> bool {
+        matches!(self.verb, Verb::Create { scheduled: true, .. })
+    }
 }
 
 impl<'a> BackupCommand<'a> {
@@ -103,6 +118,7 @@ impl<'a> BackupCommand<'a> {
             Failure::usage_hint("no place for backups is set", hint)
         })?;
         let access = match args.verb {
+            Verb::Create { scheduled: true, .. } => BackupAccess::CreateScheduled,
             Verb::Create { .. } => BackupAccess::Create,
             Verb::Restore { .. } => BackupAccess::Restore,
             Verb::List | Verb::Verify { .. } => BackupAccess::Read,
@@ -116,15 +132,22 @@ impl<'a> BackupCommand<'a> {
             .map_err(|it| Failure::usage(error_chain(&it)))?;
         let platform = Platform::real(settings.data.clone());
         let (known, region) = (KnownAssignment::load(&*platform.disk), &settings.region);
-        if access == BackupAccess::Create
-            && !settings.may_copy_folder_to(&destination.outlet(region), known.as_ref())
-        {
+        let is_allowed = match access {
+            BackupAccess::Create => {
+                settings.may_copy_folder_to(&settings.backup_outlet(&destination), known.as_ref())
+            }
+            BackupAccess::CreateScheduled => {
+                settings.may_schedule_backups_to(&destination, known.as_ref())
+            }
+            BackupAccess::Read | BackupAccess::Restore => true,
+        };
+        if !is_allowed {
             return Err(Failure::usage_hint(
                 format!(
-                    "this worker has rows that must stay in {region}, and backup.s3 is not declared to be there"
+                    "this worker has rows that must stay in {region}, and the backups are not declared to be there"
                 ),
                 format!(
-                    "give this worker a bucket in {region} and set backup.s3.region, or a folder"
+                    "give this worker a bucket in {region} and set backup.s3.region, or a folder and backup.region"
                 ),
             ));
         }
@@ -143,24 +166,33 @@ impl<'a> BackupCommand<'a> {
     /// The cluster's state is saved before the worker's data, because a restored cluster grants no lease to a copy of
     /// the data that is older than the cluster expects. If saving the cluster's state fails, the data is still saved,
     /// but the backup is not marked complete.
-    fn create(&mut self, data_only: bool) -> Result<(), Failure> {
+    fn create(&mut self, data_only: bool, starts_afresh: bool) -> Result<(), Failure> {
+        if self.args.is_scheduled() {
+            // Ingestion comes first. A backup at the usual priority is no failure.
+            _ = rustix::process::nice(10);
+        }
         let file = self.backups.cluster_state_file().map_err(Failure::check)?;
         let state = match data_only {
             true => Ok(()),
             false => runtime()
                 .map_err(Failure::check)?
-                .block_on(cryptorun_cli::save_cluster_state(&self.args.client, &file)),
+                .block_on(cryptorun_cli::save_cluster_state(&self.client_args(), &file)),
         };
         let problems = state.is_err().then(|| "the cluster's state could not be read".to_owned());
         let request = BackupRequest {
             at: self.now,
             problems: problems.into_iter().collect(),
             has_bucket: self.settings.bucket.is_some(),
+            starts_afresh,
         };
         let created = self.backups.create(request, &mut progress_reporter(&mut self.screen));
         let (created, address) = (created.map_err(Failure::check)?, self.backups.address());
         let summary = CreatedSummary::of(&created);
-        show(self.args.client.output, &mut self.screen, &summary, |it, _| it.to_text(&address))?;
+        if !self.args.is_scheduled() {
+            show(self.args.client.output, &mut self.screen, &summary, |it, _| {
+                it.to_text(&address)
+            })?;
+        }
         state?;
         self.backups.finish(&created, self.settings.backup.keep).map_err(Failure::check)?;
         match created.manifest.problems().first() {
@@ -168,8 +200,25 @@ impl<'a> BackupCommand<'a> {
                 format!("the backup is not complete: {problem}"),
                 "no backup was deleted; on a new host, restore first: cryptorun backup list",
             )),
+            None if self.args.is_scheduled() => {
+                let tried = self.backups.try_restore(&created.manifest, self.now, &mut |_| {});
+                tried
+                    .and_then(|()| self.backups.verify_older(&created.manifest, &mut |_| {}))
+                    .map_err(Failure::check)
+            }
             None => Ok(()),
         }
+    }
+
+    /// Returns the options with which the cluster's state is read: the worker's identity, unless the user names one.
+    fn client_args(&self) -> ClientArgs {
+        let (given, tls) = (self.args.client.clone(), self.settings.tls.clone());
+        if !self.args.is_scheduled() && (given.context.is_some() || given.cert.is_some()) {
+            return given;
+        }
+        let endpoints = self.settings.control_addresses.clone();
+        let (ca, cert, key) = (Some(tls.ca), Some(tls.cert), Some(tls.key));
+        ClientArgs { context: None, endpoints, ca, crl: tls.crl, cert, key, ..given }
     }
 
     fn list(&mut self) -> Result<(), Failure> {

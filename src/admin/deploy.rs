@@ -1,9 +1,10 @@
 //! `cryptorun deploy`: turns one deployment file into a bundle for each host and each user.
 //!
-//! It only writes files; scp, Ansible or Helm installs them. The CA key stays in the output folder, and the
+//! `render` only writes files; `apply`, Ansible or Helm installs them. The CA key stays in the output folder, and the
 //! keys of hosts and of other users never enter it.
 
 mod alertmanager;
+mod apply;
 mod bundles;
 mod certificates;
 mod departure;
@@ -62,6 +63,8 @@ enum DeployVerb {
         #[arg(long, requires = "prune")]
         force: bool,
     },
+    /// Render, install the hosts over SSH, and request any change of the configuration
+    Apply(apply::Apply),
 }
 
 /// A deployment file and its output folder.
@@ -86,6 +89,8 @@ pub enum DeployError {
     Pki(#[from] PkiError),
     #[error("cannot use {path}")]
     File { path: PathBuf, source: std::io::Error },
+    #[error("cannot install {region}: {program} ended with {status}; later hosts were not changed")]
+    Host { region: String, program: PathBuf, status: std::process::ExitStatus },
     #[error(transparent)]
     Context(#[from] Failure),
 }
@@ -93,6 +98,7 @@ pub enum DeployError {
 pub fn run(args: &DeployArgs) -> ExitCode {
     exit_code(match &args.verb {
         DeployVerb::Init { file } => init(file),
+        DeployVerb::Apply(args) => apply(args),
         DeployVerb::Render { deployment, user, prune, force } => {
             let (prune, force, own_user) = (*prune, *force, user.as_deref());
             render(deployment, IssueOptions { renew: false, prune, force, own_user })
@@ -174,6 +180,22 @@ fn init(file: &Path) -> Result<Exit, DeployError> {
     let argument = if is_default { String::new() } else { format!(" {name}") };
     say!("wrote {name}; edit it, then run: cryptorun deploy render{argument} --as USER");
     Ok(Exit::Done)
+}
+
+fn apply(args: &apply::Apply) -> Result<Exit, DeployError> {
+    let (file, out) = (&args.deployment.file, args.deployment.folder());
+    let deployment = Deployment::read(Reader::open(file)?, file)?;
+    let unrendered = || {
+        DeployError::Refused(
+            "first create the CA and your key: cryptorun deploy render --as USER".into(),
+        )
+    };
+    let state = RenderState::load(&out)?.ok_or_else(unrendered)?.updated(&deployment);
+    let issuance = IssueOptions { renew: false, prune: false, force: false, own_user: None };
+    if !write_bundles(&deployment, &out, issuance)?.1.is_empty() {
+        return render(&args.deployment, issuance);
+    }
+    args.run(&deployment, &settings::render(&deployment, &state)?)
 }
 
 fn render(location: &Location, issuance: IssueOptions<'_>) -> Result<Exit, DeployError> {

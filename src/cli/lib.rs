@@ -18,6 +18,7 @@ mod verb;
 #[cfg(test)]
 mod tests;
 
+pub use commands::cluster::backup::file::read_from as read_cluster_state;
 pub use commands::cluster::backup::save_cluster_state;
 pub use commands::user::UserVerb;
 pub use cryptorun_view::exit::Exit;

@@ -9,7 +9,7 @@ use cryptorun_core::model::enrollment::GUEST_PREFIX;
 use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::model::session::worker_name;
-use cryptorun_core::model::tls_key::TlsKey;
+use cryptorun_core::model::tls_key::{NO_REGION, TlsKey};
 use cryptorun_core::model::users::{Actor, OperatorId, Person, Role};
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
@@ -56,6 +56,8 @@ pub enum Permission {
 /// The callers whom a route admits without its role. The operation limits what they may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exception {
+    /// A worker, which saves the cluster's state with its backups.
+    Worker,
     /// A suspended user, who may read and sign only the end of that suspension.
     SuspendedUser,
     /// The holder of an invitation's certificate, who may read only that invitation.
@@ -68,6 +70,7 @@ impl Exception {
     pub(crate) fn covers(self, actor: &Actor, machine: &Machine) -> bool {
         match (self, actor) {
             (Self::SuspendedUser, Actor::Person(id)) => machine.is_suspended(id),
+            (Self::Worker, Actor::Worker(_)) => true,
             (Self::Guest, Actor::Service(name)) => name.starts_with(GUEST_PREFIX),
             (Self::Approver, Actor::Person(id)) => {
                 machine.user(id).is_some_and(|it| it.has_role(Role::Approver, None, None))
@@ -78,6 +81,13 @@ impl Exception {
 }
 
 impl Caller {
+    /// Returns a caller for the user whose approved request this node carries out.
+    pub(crate) fn on_behalf_of(user: Actor) -> ApiResult<Self> {
+        let name = &require_user(&user, Role::Admin)?.0;
+        let id = SpiffeId::new("cryptorun", "local", IdentityClass::Person, NO_REGION, name);
+        Self::new(Arc::new(id.map_err(|error| RequestFailure::internal(error.to_string()))?), None)
+    }
+
     /// Creates a caller from a verified certificate.
     ///
     /// # Errors

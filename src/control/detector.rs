@@ -20,17 +20,20 @@ use crate::history::{HistoryLine, LineBody, OwnReport};
 use crate::service::Service;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::{Command, Report};
+use cryptorun_core::model::disk_space::DiskSpace;
 use cryptorun_core::model::report::{DiskState, RegionReport};
 use cryptorun_core::model::session::Session;
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::link_stats::Path;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Millis, WallTime};
-use cryptorun_platform::boxed;
 use cryptorun_platform::clock::BootTime;
+use cryptorun_platform::disk::space_watch::measure_space;
+use cryptorun_platform::{boxed, lock};
 use probes::Probes;
 use response_counts::ResponseCounts;
 use stalls::Stalls;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use unsent::UnsentReports;
 
@@ -47,14 +50,15 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Probes the other nodes and proposes this region's health reports until the log stops.
 #[boxed]
 pub async fn detect(service: Service) {
-    let stalls = Stalls::default();
+    let (stalls, space) = (Stalls::default(), Arc::default());
     tokio::select! {
+                    () = measure_space(&service.deps().platform, &space) => {}
         () = stalls.run(&*service.deps().platform.clock) => {}
-        () = probe_and_report(&service, &stalls) => {}
+        () = probe_and_report(&service, &stalls, &space) => {}
     }
 }
 
-async fn probe_and_report(service: &Service, stalls: &Stalls) {
+async fn probe_and_report(service: &Service, stalls: &Stalls, space: &Mutex<Option<DiskSpace>>) {
     let clock = service.deps().platform.clock.clone();
     let mut probes = Probes::default();
     let mut last: Option<(BootTime, ReportSummary)> = None;
@@ -79,7 +83,8 @@ async fn probe_and_report(service: &Service, stalls: &Stalls) {
             });
             (report, report_interval(machine))
         });
-        if let Some(report) = report {
+        if let Some(mut report) = report {
+            report.space = *lock(space);
             let summary = ReportSummary::of(&report);
             // During an outage, send a report after every round of probes, because failover decisions wait for the
             // reported duration of the outage to reach a threshold.

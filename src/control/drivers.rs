@@ -58,7 +58,8 @@ pub trait NotificationSender: Send + Sync + 'static {
     /// Sends one notice through `driver`.
     async fn send(&self, driver: &Driver, notice: &NoticeSent) -> Result<(), DeliveryError>;
 
-    /// Repeats the active and the resolved notices to a receiver that does not persist them, such as Alertmanager.
+    /// Repeats the active and the resolved notices to a receiver that does not persist them, such as Alertmanager, or sends
+    /// a heartbeat.
     async fn remind(
         &self,
         driver: &Driver,
@@ -111,6 +112,7 @@ impl Drivers {
             bearer.unwrap_or_default(),
         );
         let request = match &driver.way {
+            Way::Heartbeat { .. } => return self.remind(driver, &[], &[]).await,
             Way::Webhook { url } => {
                 let (body, url) = (json()?, resolve_url(url)?);
                 return post::post(&*self.web, &url, &key, bearer.map(as_bearer), body).await;
@@ -168,13 +170,26 @@ impl NotificationSender for Drivers {
         active: &[NoticeSent],
         resolved: &[NoticeSent],
     ) -> Result<(), DeliveryError> {
-        let Way::Alertmanager { url } = &driver.way else { return Ok(()) };
         let call = async {
-            let bearer = read_driver_secret(driver)?;
-            let now = self.clock.wall();
-            let key = format!("standing/{now}");
-            let alerts = alertmanager::alerts_to_repeat(active, resolved, now);
-            self.post_alerts(url, &key, bearer.as_deref(), &alerts).await
+            let (bearer, now) = (read_driver_secret(driver)?, self.clock.wall());
+            let (bearer, key) = (bearer.as_deref(), format!("standing/{now}"));
+            match &driver.way {
+                Way::Alertmanager { url } => {
+                    let alerts = alertmanager::alerts_to_repeat(active, resolved, now);
+                    self.post_alerts(url, &key, bearer, &alerts).await
+                }
+                Way::Heartbeat { url } => {
+                    post::post(
+                        &*self.web,
+                        &resolve_url(url)?,
+                        &key,
+                        bearer.map(as_bearer),
+                        "{}".to_owned(),
+                    )
+                    .await
+                }
+                _ => Ok(()),
+            }
         };
         with_delivery_timeout(call).await
     }

@@ -10,7 +10,6 @@ use crate::log::{ReplicatedLog, read_machine};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::diagnose::region_lost;
 use cryptorun_core::model::command::Command;
-use cryptorun_core::model::diagnosis::IncidentCause;
 use cryptorun_core::model::promotion::Kind;
 use cryptorun_core::model::scope::{Phase, Scope, ScopeId, Tier};
 use cryptorun_core::types::time::{LogTime, Millis};
@@ -86,9 +85,6 @@ impl<'a> GracePeriod<'a> {
                 Command::RequestPromotion(request) => {
                     request.scope.tier == Tier::Hot && request.kind == Kind::Switchover
                         || self.may_return(machine, &request.scope)
-                }
-                Command::OpenIncident(incident) if incident.cause == IncidentCause::HolderLost => {
-                    incident.scopes.iter().any(|scope| self.may_return(machine, scope))
                 }
                 _ => false,
             }

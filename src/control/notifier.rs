@@ -11,7 +11,6 @@ mod no_quorum;
 mod reminder;
 
 use crate::drivers::DeliveryError;
-use crate::grace::GracePeriod;
 use crate::log::{Proposal, read_machine};
 use crate::service::{Service, every_node};
 use cryptorun_core::machine::notify::due::due_deliveries;
@@ -40,7 +39,7 @@ pub async fn run(service: Service) {
         biased;
         () = while_leading(&service) => {}
         () = no_quorum::run(&service) => {}
-        () = incidents::time_effects(&service) => {}
+        () = incidents::observe(&service) => {}
     }
 }
 
@@ -50,11 +49,10 @@ async fn while_leading(service: &Service) {
         if leadership.wait_for(|now| now.may_propose).await.is_err() {
             return;
         }
-        let grace = GracePeriod::begin(service.log(), &service.state.vacancy_timers);
         // Losing leadership drops the pending deliveries. The next leader retries every delivery that the log does not
         // record as successful.
         tokio::select! {
-            () = async { tokio::join!(deliver_due_notices(service, grace), reminder::remind(service)); } => {}
+            () = async { tokio::join!(deliver_due_notices(service), reminder::remind(service)); } => {}
             changed = leadership.wait_for(|now| !now.may_propose) => {
                 if changed.is_err() {
                     return;
@@ -73,16 +71,15 @@ struct DeliveryState {
     not_before: BootTime,
 }
 
-async fn deliver_due_notices(service: &Service, grace: GracePeriod<'_>) {
+async fn deliver_due_notices(service: &Service) {
     let mut tried: BTreeMap<CallKey, DeliveryState> = BTreeMap::new();
     let mut busy: BTreeSet<CallKey> = BTreeSet::new();
     let mut in_flight = FuturesUnordered::new();
     let mut last_change = service.log().last_change();
-    let mut incidents = incidents::IncidentTracker::new(grace);
     loop {
         // Record incidents first, so that an approval request caused by an incident does not page the operators a
         // second time.
-        incidents.update(service).await;
+        incidents::record(service).await;
         last_change.mark_unchanged();
         let now = service.boot_time();
         let local = service.local_view();

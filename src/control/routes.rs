@@ -38,7 +38,8 @@ const READER_OR_SUSPENDED: Permission = Permission::RoleOr(Role::Reader, Excepti
 const READER_OR_GUEST: Permission = Permission::RoleOr(Role::Reader, Exception::Guest);
 const ADMIN_OR_APPROVER: Permission = Permission::RoleOr(Role::Admin, Exception::Approver);
 const GUEST: Permission = Permission::Guest;
-const BACKUP: Permission = Permission::Role(Role::Backup);
+const BACKUP: Permission = Permission::RoleOr(Role::Backup, Exception::Worker);
+const READER_OR_BACKUP: Permission = Permission::RoleOr(Role::Reader, Exception::Worker);
 
 const fn is_present(words: &[&str]) -> bool {
     !words.is_empty()
@@ -141,7 +142,7 @@ routes! {
     "Send a test notification; leader only"
     post "/v1/notify/test" OPERATOR at leader;
     "List audit entries"
-    get "/v1/audit" READER;
+    get "/v1/audit" READER_OR_BACKUP;
     "Verify the audit log's hash chain"
     get "/v1/audit/verify" READER;
     "Get the end of the audit log, signed by this node"

@@ -5,6 +5,7 @@
 //! keeps no state that must survive a restart.
 
 pub mod access_denials;
+mod approved_members;
 mod audit;
 mod backup;
 pub(crate) mod certificates;
@@ -45,7 +46,7 @@ use crate::problem::{ApiResult, RequestFailure};
 use crate::views::CandidateCache;
 use crate::watch::LeaseWatch;
 use access_denials::AccessDenialLog;
-use cryptorun_core::controller::effects::EffectTimers;
+use cryptorun_core::controller::incident::Tracker;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::config::ClusterId;
 use cryptorun_core::model::refusal::Refusal;
@@ -77,7 +78,9 @@ pub(crate) struct LocalState {
     last_probes: Mutex<BTreeMap<u64, BootTime>>,
     pub access_denials: AccessDenialLog,
     pub expiries: Expiries,
-    pub effect_timers: Mutex<EffectTimers>,
+    pub incident_tracker: Mutex<Tracker>,
+    /// Held during a change of the voters.
+    pub member_change: tokio::sync::Mutex<()>,
     /// The controller's task advances them, and the notifier also reads them.
     pub vacancy_timers: VacancyTimers,
     pub outside_commits: Mutex<OutsideCommits>,

@@ -26,6 +26,14 @@ struct LeaderState {
 
 /// Runs maintenance forever, acting only while this node is the leader.
 pub async fn run(service: Service) {
+    tokio::select! {
+        biased;
+        () = maintain(service.clone()) => {}
+        () = service.carry_out_member_changes() => {}
+    }
+}
+
+async fn maintain(service: Service) {
     let mut lead: Option<LeaderState> = None;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;

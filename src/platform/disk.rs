@@ -12,9 +12,10 @@
 pub mod private;
 mod real;
 mod sim;
-mod space_watch;
+pub mod space_watch;
 mod stream;
 
+use cryptorun_core::model::disk_space::DiskSpace;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -67,8 +68,12 @@ pub trait Disk: Send + Sync + 'static {
     /// Locks a file, creating it if missing, until the guard is dropped or the process exits. Fails with `WouldBlock`
     /// if the file is already locked.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>>;
-    /// Returns the bytes available on the file system that contains `path`.
-    fn free_bytes(&self, path: &Path) -> io::Result<u64>;
+    /// Returns the size and the available bytes of the file system that contains `path`.
+    fn space(&self, path: &Path) -> io::Result<DiskSpace>;
+
+    fn free_bytes(&self, path: &Path) -> io::Result<u64> {
+        Ok(self.space(path)?.free)
+    }
     /// Returns `path` joined to the root, for use in messages.
     fn display_path(&self, path: &Path) -> PathBuf;
 }

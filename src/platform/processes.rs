@@ -26,12 +26,15 @@ pub fn listen_for_signals(wanted: impl IntoIterator<Item = Signal>) -> io::Resul
         .collect()
 }
 
+/// Returns this program's path. If an upgrade has replaced the file, the path leads to the version that is running.
+pub fn own_program() -> std::path::PathBuf {
+    let program = std::env::current_exe().ok().filter(|path| path.exists());
+    program.unwrap_or_else(crate::os::running_program)
+}
+
 /// Returns a command that runs this program again with the same arguments.
 pub fn own_command() -> Command {
-    // If an upgrade has replaced the executable, start the version that is running.
-    let program = std::env::current_exe().ok().filter(|path| path.exists());
-    let mut arguments = std::env::args_os();
-    let mut command = Command::new(program.unwrap_or_else(crate::os::running_program));
+    let (mut command, mut arguments) = (Command::new(own_program()), std::env::args_os());
     command.arg0(arguments.next().unwrap_or_default()).args(arguments);
     command
 }

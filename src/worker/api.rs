@@ -6,6 +6,7 @@
 mod breaks;
 mod cold;
 mod data;
+mod deferred;
 mod errors;
 mod extract;
 mod feeds;
@@ -71,6 +72,9 @@ pub struct WorkerApi {
     pub worker: WorkerState,
     pub tls: Arc<TlsStore>,
     factor_tasks: Arc<reads::factors::FactorTasks>,
+    deferred: Arc<deferred::DeferredRequests>,
+    /// Ends the tasks that outlast their requests.
+    pub(crate) stopped: CancellationToken,
 }
 
 impl Deref for WorkerApi {
@@ -145,7 +149,8 @@ async fn certs(State(api): State<WorkerApi>) -> Json<Credentials> {
 
 impl WorkerApi {
     pub fn new(worker: WorkerState, tls: Arc<TlsStore>) -> Self {
-        Self { worker, tls, factor_tasks: Arc::default() }
+        let (factor_tasks, deferred, stopped) = Default::default();
+        Self { worker, tls, factor_tasks, deferred, stopped }
     }
 
     /// Returns a scope's handle if the caller may read the scope and the data residency rules allow the scope's rows to

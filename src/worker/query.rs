@@ -13,6 +13,7 @@ pub mod limit;
 pub mod minutes;
 mod origins;
 pub mod provenance;
+pub mod read_health;
 pub mod reads;
 pub mod service_levels;
 pub mod steps;

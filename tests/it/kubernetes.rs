@@ -89,7 +89,6 @@ fn settings_that_the_chart_cannot_run_are_refused_with_the_remedy() {
             &IMAGE.replace(" }", ", node: { storag: 1Gi, pod: { any: 1 } } }"),
         ),
         ("kubernetes.node.storag", "storag:", "storage:"),
-        ("service:backup", "  ana: admin\n", "  ana: admin\n  service:backup: backup\n"),
         ("`kubernetes.backup.claim`", "{ image:", "{ backup: { claim: backups }, image:"),
         ("absolute path", "folder: backups", "folder: /backups"),
     ] {
@@ -97,10 +96,9 @@ fn settings_that_the_chart_cannot_run_are_refused_with_the_remedy() {
         assert!(output.contains(refusal) && !site.path("deploy").exists(), "{output}");
         site.edit("deploy.yaml", old, new);
     }
-    assert!(!site.run_ok("deploy render").contains("services/backup"));
-    let secrets = yaml(&site, &format!("{EAST_BUNDLE}/secrets.yaml"));
-    let context = site.read("deploy/services/backup/context.yaml");
-    assert_eq!(secrets["secrets"]["backup"]["context.yaml"], context);
+    site.run_ok("deploy render");
+    let values = yaml(&site, &format!("{EAST_BUNDLE}/values.yaml"));
+    assert_eq!(values["backup"]["claim"], "backups");
 }
 
 #[test]

@@ -148,6 +148,7 @@ fn only_known_parts_of_the_worker_open_connections() {
     let names: BTreeSet<_> = names.filter(|it| !it.contains("test")).collect();
     let known = [
         "app/assembly.rs",
+        "app/backup/schedule.rs",
         "app/run.rs",
         "app/settings.rs",
         "app/settings/services.rs",

@@ -146,6 +146,15 @@ class Machines:
             raise Failure(f"{name}$ {command}\nexit {code}: {output[-3000:]}")
         return output
 
+    def replace(self, name: str) -> None:
+        """Gives a machine's name and address to a new one with empty disks."""
+        self.power_off(name)
+        shell(f"ip link delete {self._link(name)}")
+        (self.folder / name).rename(self.folder / f"{name}.{self.pids[name]}")
+        self._boot(name)
+        for other in self.pids:
+            self.check(other, "ip neighbour flush all")
+
     def power_off(self, name: str) -> None:
         shell(f"ip link set {self._link(name)} down")
         self.check(name, "systemctl kill cryptorun-worker; systemctl kill cryptorun-node")

@@ -85,7 +85,7 @@ class Operator:
         if code != command.exit_code or not matches:
             wanted = f"expected exit {command.exit_code} and {command.expected}"
             raise Failure(f"$ {command.text}\n{wanted}, got exit {code}:\n{output[-3000:]}")
-        for rule in re.findall(r"\b(R-\d+) waits", output):
+        for rule in re.findall(r"\bR-\d+(?= waits)|(?<=replication approve )R-\d+", output):
             self.variables["RULE"] = rule
 
     def edit(self, old: str, new: str) -> None:

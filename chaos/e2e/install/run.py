@@ -133,8 +133,7 @@ class Scenario:
         on_host = self.machines.check
         complaints = on_host(
             EAST,
-            "systemd-analyze verify --man=no cryptorun-node.service cryptorun-worker.service cryptorun-lease@a.service"
-            " cryptorun-backup.service cryptorun-backup.timer",
+            "systemd-analyze verify --man=no cryptorun-node.service cryptorun-worker.service cryptorun-lease@a.service",
         )
         check("systemd accepts the units", "cryptorun" not in complaints, complaints)
         users = on_host(EAST, "for pid in $(cat /run/cryptorun-*.pid); do stat -c %U /proc/$pid/fd/..; done")
@@ -176,7 +175,7 @@ class Scenario:
         """Returns the time from which the added symbol is stored."""
         before = self.processes()
         alts = "  warm/alts: { symbols: [C003/USD] }\n"
-        added = f"ETH/USD, C002/USD]\n{market.PAGER_SETTINGS}scopes:\n  warm/global: {{}}\n  cold/global: {{}}\n{alts}"
+        added = f"ETH/USD, C002/USD]\n{market.PAGER_SETTINGS}scopes:\n{alts}"
         self.change_market({"BTC/USD", "ETH/USD", "C002/USD", "C003/USD"}, "ETH/USD]\n", added)
         since = time.time()
         self.change_market({"BTC/USD", "C002/USD", "C003/USD"}, "ETH/USD, ", "")

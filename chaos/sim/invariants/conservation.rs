@@ -4,7 +4,7 @@
 use super::{AppliedIndexTracker, Context, Event, Invariant, Violation, entry_of};
 use cryptorun_core::model::command::Command;
 use cryptorun_core::model::reconcile::{End, Reconciliation};
-use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::token::Token;
 use std::collections::BTreeMap;
@@ -41,7 +41,12 @@ impl Invariant for ForkRowsConserved {
                 continue;
             }
             let rows = self.rows_by_order.get(&order.id).copied().unwrap_or_default();
-            if fates.rows() != rows {
+            // A cold fork's rows are trades, and its merge reports the fate of each table version.
+            let is_accounted_for = match id.tier {
+                Tier::Cold => *trades <= rows && (rows == 0 || fates.rows() > 0),
+                _ => fates.rows() == rows,
+            };
+            if !is_accounted_for {
                 return Err(format!(
                     "{rows} rows were cut off from {id}, and {fates} came of them"
                 ));

@@ -1,5 +1,5 @@
 //! Invariant: the controller requests a failover only if the holder's own deadline has passed or its disk has failed or
-//! hangs, or, for an emergency, if the holder has written nothing for the whole detection time. The controller does not
+//! hangs, if it has repeatedly lost its lease, or, for an emergency, if the holder has written nothing for the whole detection time. The controller does not
 //! mark a region as lost if its holder renewed during the detection time.
 
 use super::{Context, Event, Invariant, Violation, entry_of};
@@ -8,6 +8,7 @@ use cryptorun_core::model::promotion::Kind;
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::region::Link;
+use cryptorun_core::types::token::Token;
 use cryptorun_raft::probe::AppliedEntry;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,6 +25,8 @@ pub struct NoFalseFailover {
     promotion_count: usize,
     /// The write deadline of each worker that holds the lease.
     deadlines: BTreeMap<u64, Duration>,
+    /// For each worker, the times at which it began to hold the lease under a new token.
+    tenures: BTreeMap<u64, BTreeMap<Token, Duration>>,
     sink_ends: BTreeMap<u64, SinkEnd>,
     /// The disks that have failed, each with the time of its recovery, if any.
     failed_disks: BTreeMap<u64, Option<Duration>>,
@@ -41,7 +44,8 @@ impl Invariant for NoFalseFailover {
     fn observe(&mut self, context: &mut Context<'_>, event: &Event<'_>) -> Result<(), Violation> {
         let now = context.now;
         match event {
-            Event::HoldsLease { worker, until, .. } => {
+            Event::HoldsLease { worker, until, token, .. } => {
+                self.tenures.entry(*worker).or_default().entry(*token).or_insert(now);
                 self.deadlines.insert(*worker, *until);
             }
             Event::StoppedHolding { worker } | Event::Died { worker } => {
@@ -88,6 +92,9 @@ impl Invariant for NoFalseFailover {
                     Command::RequestPromotion(request) if request.kind == Kind::Switchover => {
                         Ok(())
                     }
+                    Command::RequestPromotion(_) if self.keeps_failing(*worker, now, seen) => {
+                        Ok(())
+                    }
                     Command::RequestPromotion(_) if grew => Err(format!(
                         "the controller asks for a promotion; {worker} may write until {until:?}"
                     )),
@@ -116,6 +123,14 @@ impl Invariant for NoFalseFailover {
 }
 
 impl NoFalseFailover {
+    /// Returns whether a holder has had to take the lease twice within three detection times. The log's time stands
+    /// still without a leader, so the window is doubled.
+    fn keeps_failing(&self, worker: u64, now: Duration, seen: &AppliedEntry<'_>) -> bool {
+        let window = seen.machine.limits().detection.to_duration() * 6;
+        let begun = self.tenures.get(&worker).into_iter().flat_map(|it| it.values());
+        begun.filter(|at| **at + window > now).count() >= 2
+    }
+
     /// Returns whether a holder's disk has failed, or recovered too recently for its last renewal to report it.
     fn is_read_only(&self, worker: u64, now: Duration, seen: &AppliedEntry<'_>) -> bool {
         let is_recent = |since| now < since + WRITE_RETRY + max_report_delay(seen);

@@ -6,6 +6,7 @@ use crate::invariants::Event;
 use crate::market::VenueState;
 use crate::network::WORKER;
 use crate::world::World;
+use cryptorun_core::model::disk_space::DiskSpace;
 use cryptorun_platform::disk::CrashSurvival;
 use cryptorun_raft::network::lane;
 use cryptorun_worker::replication::protocol;
@@ -16,7 +17,13 @@ const CUT_LABEL: &str = "labelled";
 
 /// A fault. The numbers are ids of regions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fault {
+pub(crate) enum Fault {
+    ApplicationFrozen(u64),
+    WorkerFrozen(u64),
+    /// The worker's API fails every read.
+    ReadsFail(u64),
+    /// Other programs have nearly filled the worker's disk.
+    DiskNearlyFull(u64),
     RegionDies(u64),
     RegionCut(u64),
     WorkerDies(u64),
@@ -50,6 +57,9 @@ impl Fault {
         let other = *world.pick(&other_regions(own));
         let of_workers = [protocol::PING, protocol::POSITION, protocol::FETCH, protocol::TRADES];
         *world.pick(&[
+            Self::ApplicationFrozen(own),
+            Self::ReadsFail(own),
+            Self::DiskNearlyFull(own),
             Self::RegionDies(own),
             Self::RegionCut(own),
             Self::WorkerDies(own),
@@ -88,6 +98,13 @@ impl Fault {
         let world = &cluster.world;
         match self {
             Self::RegionDies(_) | Self::WorkerDies(_) | Self::NodeDies(_) | Self::OnlyNode(_) => {}
+            Self::ApplicationFrozen(_) | Self::ReadsFail(_) => {}
+            Self::WorkerFrozen(id) => world.worker(id).iter().for_each(|it| it.tasks.freeze()),
+            Self::DiskNearlyFull(id) => {
+                cluster
+                    .disk(WORKER + id)
+                    .set_reported_space(Some(DiskSpace { free: 2 << 30, size: 100 << 30 }));
+            }
             Self::RegionCut(id) => world.cut_region(id, CUT_LABEL),
             Self::LinkCut(a, b) => world.cut_link(a, b, CUT_LABEL),
             Self::OneWay(from, to) => world.cut_one_way(from, to, CUT_LABEL),
@@ -150,9 +167,11 @@ pub(super) async fn set(
     // No task runs from here on, so a fault that continues has no gap.
     world.state().network.heal();
     world.state().venue = VenueState::default();
+    world.state().signal_faults = faults.to_vec();
     for id in NODES {
         [id, WORKER + id].iter().for_each(|it| cluster.clock(*it).set_wall(0));
         cluster.disk(WORKER + id).set_capacity(None);
+        cluster.disk(WORKER + id).set_reported_space(None);
         world.emit(&Event::DiskWorks { address: WORKER + id });
         if let Some(worker) = world.worker(id) {
             worker.tasks.thaw();

@@ -15,6 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::Fault;
+use super::exposure::{Exposure, Harm};
+
 const fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
@@ -45,6 +48,7 @@ const IN_FLIGHT: Duration = secs(15);
 pub(super) struct Judge {
     world: Arc<World>,
     readers: Readers,
+    exposure: Exposure,
     /// The open alerts by key, with the time at which each was opened.
     open: BTreeMap<String, (Duration, NoticeSent)>,
     seen_ids: BTreeSet<String>,
@@ -64,6 +68,7 @@ impl Judge {
         Self {
             world: world.clone(),
             readers: Readers::new(world),
+            exposure: Exposure::default(),
             open: BTreeMap::new(),
             seen_ids: BTreeSet::new(),
             incident_pages: Vec::new(),
@@ -96,7 +101,11 @@ impl Judge {
         if cluster.nodes_up().is_empty() {
             self.all_down_at = self.world.now();
         }
-        if self.is_page_justified(cluster) {
+        self.exposure.observe(self.world.now(), self.present_harms());
+        if self.open.values().any(|(_, it)| is_incident(it)) {
+            self.exposure.paged_at = self.world.now();
+        }
+        if self.is_page_justified(cluster) || self.exposure.justifies_a_page() {
             self.justified_at = self.world.now();
         }
         // A page and the resolution that it allows are delivered at the same time, in any order.
@@ -110,6 +119,19 @@ impl Judge {
         if let Err(violation) = result {
             self.world.record_violation(violation);
         }
+    }
+
+    fn present_harms(&self) -> Vec<Harm> {
+        let harm = |fault: Fault| match fault {
+            Fault::WorkerFrozen(id) | Fault::ReadsFail(id) => Some(Harm::NoReads(id)),
+            Fault::DiskNearlyFull(id) => Some(Harm::DiskNearlyFull(id)),
+            _ => None,
+        };
+        let (faults, now) = (self.world.state().signal_faults.clone(), self.world.now());
+        let is_idle = now > self.world.state().program_ran_at + secs(1);
+        let all: BTreeSet<Harm> =
+            faults.into_iter().filter_map(harm).chain(is_idle.then_some(Harm::NoProgram)).collect();
+        all.into_iter().collect()
     }
 
     fn is_open_incident(&self, key: &str) -> bool {
@@ -191,6 +213,12 @@ impl Judge {
         let describe = |limits: &Limits, (age, place): &Oldest| {
             format!("{} is {age:?} old at {place}", limits.scope)
         };
+        if let Some(harm) = self.exposure.overdue(delay - PAGE_DELAY_MAX)
+            && pages().next().is_none()
+            && self.world.now() - self.all_down_at > delay
+        {
+            return Err(format!("outage_pages: {harm:?}"));
+        }
         let history = self.readers.oldest_history();
         for (limits, oldest) in [(CANDLES, &self.readers.oldest_candles()), (HISTORY, &history)] {
             if let Some(text) =

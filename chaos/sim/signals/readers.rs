@@ -11,6 +11,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::Fault;
+
 /// Tables change every three minutes, and are costly to read.
 const TABLE_READ_INTERVAL: Duration = Duration::from_secs(30);
 const READ_TIMEOUT: Duration = Duration::from_millis(100);
@@ -54,6 +56,13 @@ impl Readers {
             must_read_tables || world.now() > self.tables_read_at + TABLE_READ_INTERVAL;
         let time_of = |id: Option<u64>| id.map(|id| market::trade(&busiest, id).at_us);
         for (id, worker) in NODES.into_iter().filter_map(|id| Some((id, world.worker(id)?))) {
+            let has = |fault| world.state().signal_faults.contains(&fault);
+            if has(Fault::WorkerFrozen(id)) {
+                continue;
+            }
+            // The simulator stands in for the HTTP layer, which counts the reads.
+            let outcome = if has(Fault::ReadsFail(id)) { Err("bad sector") } else { Ok(()) };
+            worker.shared.read_pool.health.record(worker.shared.platform.clock.boot(), outcome);
             self.worker_seen_at.insert(id, world.now());
             for source in market::sources() {
                 if let Ok(Some(to_us)) =

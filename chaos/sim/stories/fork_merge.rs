@@ -1,6 +1,6 @@
 //! Story: only the holder's region receives trades, it is partitioned, and two users move the scope. When it
-//! reconnects, the trades that only it counted form a fork. A user merges the fork: every region must then count each
-//! trade once, and a second merge must change nothing.
+//! reconnects, the trades that only it counted form a fork. The cluster or a user merges the fork: every region must
+//! then count each trade once, and a second merge must change nothing.
 //!
 //! Repairs by id are blocked, since they would fetch the trades without the fork.
 //!
@@ -77,7 +77,12 @@ async fn restore_streams_at(run: &Run<'_>, at: Duration) {
 async fn check_merge(run: &mut Run<'_>) {
     let has_history = run.world.random_below(4) > 0;
     run.world.state().venue.is_history_down = !has_history;
-    let Some((fates, trades)) = merge_forks(run).await else { return };
+    let awaits_review = run.query_leader(|m| m.open_reviews().count() > 0) == Some(true);
+    let merged = match has_history && awaits_review && run.world.random_below(2) == 0 {
+        true => wait_for_automatic_merge(run).await,
+        false => merge_forks(run).await,
+    };
+    let Some((fates, trades)) = merged else { return };
     run.result.incident_occurred |= trades > 0;
     run.count("trades taken in", trades);
     run.count("rows left to people", fates.quarantined);
@@ -134,6 +139,19 @@ async fn merge_forks(run: &Run<'_>) -> Option<(Fates, u64)> {
     if !run.wait_until("the forks are merged", MERGE_TIMEOUT, over).await {
         return None;
     }
+    merge_result(run)
+}
+
+async fn wait_for_automatic_merge(run: &mut Run<'_>) -> Option<(Fates, u64)> {
+    let is_decided = |machine: &Machine| machine.open_reviews().count() == 0;
+    if !run.wait_until("the cluster merges the forks", 2 * MERGE_TIMEOUT, is_decided).await {
+        return None;
+    }
+    run.count("merges without a user", 1);
+    merge_result(run)
+}
+
+fn merge_result(run: &Run<'_>) -> Option<(Fates, u64)> {
     match run.query_leader(|m| m.reconciliations().get(&warm_scope())?.ended.clone())?? {
         (End::Settled { fates, trades, .. }, _) => Some((fates, trades)),
         (failed, _) => {

@@ -17,7 +17,7 @@ spec:
         {{- end }}
       {{- with .Values.networkPolicy.from }}
       from:
-        # The region's own pods, including the backup job.
+        # The region's own pods.
         - podSelector: { matchLabels: { app.kubernetes.io/instance: {{ $.Release.Name | quote }} } }
         {{- toYaml . | nindent 8 }}
       {{- end }}

@@ -18,11 +18,9 @@ data:
   data_sources.yaml: {{ toJson $.Values.dataSources }}
   {{- end }}
 {{- end }}
-{{- range $name := list "backup" "prometheus" }}
-{{- $feature := get $.Values $name }}
-{{- if and $.Values.secrets $feature.enabled (not ($feature.existingSecret).name) (not (hasKey $.Values.secrets $name)) }}
-{{- fail (printf "secrets.yaml has no key for %s; enable it in deploy.yaml, and render again" $name) }}
-{{- end }}
+{{- $feature := .Values.prometheus }}
+{{- if and .Values.secrets $feature.enabled (not ($feature.existingSecret).name) (not (hasKey .Values.secrets "prometheus")) }}
+{{- fail "secrets.yaml has no key for prometheus; enable it in deploy.yaml, and render again" }}
 {{- end }}
 {{- range $name, $files := .Values.secrets }}
 {{- if $.Values.AsMap | dig $name "existingSecret" "name" "" }}

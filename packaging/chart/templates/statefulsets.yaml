@@ -1,7 +1,7 @@
 {{- $ports := dict "node" (list "admin-api" "raft" "health") "worker" (list "data-api" "replication" "health") }}
 {{- range $role := list "node" "worker" }}
 {{- $process := get $.Values $role }}
-{{- $backups := and (eq $role "worker") $process.maintenanceImage $.Values.backup.claim }}
+{{- $backups := eq $role "worker" }}
 {{- $arguments := dict "root" $ "role" $role "backups" $backups }}
 ---
 apiVersion: apps/v1

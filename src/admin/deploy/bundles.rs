@@ -206,11 +206,13 @@ impl<'a> Bundles<'a> {
             return kubernetes::write_region(self, folder, values, settings);
         }
         self.write_if_changed(folder.join("install"), INSTALL_SCRIPT, 0o755)?;
-        for (ProcessSettings { role, data, .. }, unit) in host.processes.iter().zip(SYSTEMD_UNITS) {
+        for (ProcessSettings { role, data, backups, .. }, unit) in
+            host.processes.iter().zip(SYSTEMD_UNITS)
+        {
             if !is_plain_path(data) {
                 continue;
             }
-            let unit = match data == &Path::new(DATA_FOLDER).join(role) {
+            let mut unit = match data == &Path::new(DATA_FOLDER).join(role) {
                 true => unit.to_owned(),
                 false => {
                     let data = data.display();
@@ -219,6 +221,15 @@ impl<'a> Bundles<'a> {
                     unit.replace("\n[Service]", &mounted)
                 }
             };
+            if let Some(backups) = backups.as_ref().filter(|it| it.is_absolute()) {
+                // The worker starts without this volume too, and reports that its backups fail.
+                let path = backups.display().to_string().replace('%', "%%");
+                let writable = format!(
+                    "After=remote-fs.target\n\n[Service]\nReadWritePaths={:?}",
+                    format!("-{path}")
+                );
+                unit = unit.replace("\n[Service]", &writable);
+            }
             self.write_public(folder.join(format!("cryptorun-{role}.service")), &unit)?;
         }
         Ok(())

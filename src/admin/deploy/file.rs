@@ -19,6 +19,8 @@ pub const DEFAULT_BASE_PORT: u16 = 7400;
 pub const WORKER_PORT_OFFSET: u16 = 10;
 pub const BASE_PORTS: std::ops::RangeInclusive<u16> = 1024..=65_500;
 const LIFETIME_MIN: Duration = Duration::from_secs(60);
+/// The scopes that record the top-level `symbols`, unless `scopes` sets them to `false`.
+const DEFAULT_SCOPES: [&str; 2] = ["warm/global", "cold/global"];
 const ROLES: [&str; 5] = ["reader", "operator", "approver", "admin", "backup"];
 /// Keys that are copied unchanged to `cluster.yaml`, whose reader validates them.
 const CLUSTER_KEYS: [&str; 4] = ["rtt", "limits", "notify", "traffic"];
@@ -303,7 +305,13 @@ fn read_users(r: &Reader, hosts: &[HostEntry]) -> Vec<User> {
 
 fn read_scopes(r: &Reader, has_symbols: bool) -> Vec<(String, Mapping)> {
     let all = r.map("scopes");
-    let names = if r.has("scopes") { all.keys() } else { vec!["warm/global", "cold/global"] };
+    let is_left_out =
+        |name: &&str| all.raw().and_then(|it| it.get(name)) == Some(&Value::Bool(false));
+    let mut names = all.keys();
+    if has_symbols || names.is_empty() {
+        names.splice(..0, DEFAULT_SCOPES.into_iter().filter(|it| !all.keys().contains(it)));
+    }
+    names.retain(|it| !(all.has(it) && is_left_out(it)));
     let scopes: Vec<_> =
         names.into_iter().map(|name| (name.to_owned(), read_mapping(&all, name))).collect();
     let needs_default = |(name, keys): &(String, Mapping)| {

@@ -1,7 +1,7 @@
 //! The Helm chart, and the values and Secrets of the regions that run on Kubernetes.
 
 use super::bundles::Bundles;
-use super::file::{Deployment, HostEntry, PROMETHEUS, User};
+use super::file::{Deployment, HostEntry, PROMETHEUS};
 use super::settings::{merged, ordered_mapping, to_yaml};
 use super::{DeployError, file_error};
 use cryptorun_control::settings::sources_beside;
@@ -24,12 +24,11 @@ macro_rules! chart_files {
 }
 
 /// The chart's `alerts.yaml` is left out: it is a symbolic link, which not every checkout keeps.
-const CHART: [(&str, &str); 11] = chart_files![
+const CHART: [(&str, &str); 10] = chart_files![
     "Chart.yaml",
     "values.yaml",
     "values.schema.json",
     "templates/_helpers.tpl",
-    "templates/backup.yaml",
     "templates/disruption-budget.yaml",
     "templates/network-policy.yaml",
     "templates/prometheus.yaml",
@@ -101,7 +100,7 @@ pub fn values(
     let derived = ordered_mapping([
         ("region", json!(host.region)),
         ("basePort", json!(host.base_port)),
-        ("backup", json!({ "enabled": backup.is_some(), "folder": folder })),
+        ("backup", json!({ "folder": folder })),
         ("prometheus", json!({ "targets": { "node": nodes, "worker": workers } })),
     ]);
     let given = common.kubernetes.iter().chain(&own.kubernetes);
@@ -122,10 +121,6 @@ pub fn values(
         refuse(
             "your own CA must issue its certificates there; set `existingSecret.name` under `kubernetes.node` and `kubernetes.worker`",
         )
-    } else if !is_enabled(&values, "backup") {
-        Ok(values)
-    } else if backup_service(deployment).is_none() {
-        refuse("its backups need a service with that role; add `service:backup: backup` to `users`")
     } else if folder.is_some() && !is_text(claim) {
         refuse("`kubernetes.backup.claim` must name the volume claim for `worker.backup.folder`")
     } else if written_folder.is_some_and(|it| !it.starts_with('/')) {
@@ -156,13 +151,10 @@ pub fn write_region(
 
     let mut owners: Vec<(&str, PathBuf, PathBuf)> =
         ["node", "worker"].map(|role| (role, folder.to_owned(), folder.join(role))).into();
-    let backup = backup_service(deployment).map(|user| ("backup", user.name.as_str()));
-    for (name, user) in backup.into_iter().chain([("prometheus", PROMETHEUS)]) {
-        let bundle = bundles.user_folder(user);
-        if is_enabled(values, name) {
-            bundles.installed_by_chart.insert(bundle.clone());
-            owners.push((name, bundle.clone(), bundle));
-        }
+    if values.get("prometheus").and_then(|it| it.get("enabled")?.as_bool()).unwrap_or(false) {
+        let bundle = bundles.user_folder(PROMETHEUS);
+        bundles.installed_by_chart.insert(bundle.clone());
+        owners.push(("prometheus", bundle.clone(), bundle));
     }
     let mut secrets = BTreeMap::new();
     for (name, bundle, keys) in owners {
@@ -220,24 +212,13 @@ fn secret_name(owner: &str) -> String {
 
 /// Returns a service whose Secret would replace one of the chart or of another service in the region.
 fn service_with_taken_secret(deployment: &Deployment, host: &HostEntry) -> Option<String> {
-    let in_chart = |user: &&User| {
-        user.name == PROMETHEUS || backup_service(deployment).is_some_and(|it| it.name == user.name)
-    };
-    let users = deployment.read_users.iter().filter(|user| !in_chart(user));
+    let users = deployment.read_users.iter().filter(|user| user.name != PROMETHEUS);
     let users = users.filter_map(|user| Some(user.name.strip_prefix("service:")?.to_owned()));
     let candidates =
         deployment.service_regions().into_iter().filter(|(_, region)| *region == host.region);
     let services: BTreeSet<String> = users.chain(candidates.map(|(service, _)| service)).collect();
-    let mut taken = BTreeSet::from(["node", "worker", "backup", "prometheus"].map(secret_name));
+    let mut taken = BTreeSet::from(["node", "worker", "prometheus"].map(secret_name));
     services.into_iter().find(|service| !taken.insert(secret_name(service)))
-}
-
-fn is_enabled(values: &Mapping, feature: &str) -> bool {
-    values.get(feature).and_then(|it| it.get("enabled")?.as_bool()).unwrap_or(false)
-}
-
-fn backup_service(deployment: &Deployment) -> Option<&User> {
-    deployment.read_users.iter().find(|it| it.role == "backup" && it.name.starts_with("service:"))
 }
 
 /// Reads those of an identity's files that exist. With an enrollment, the pod creates its key on its own volume.

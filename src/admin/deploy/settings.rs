@@ -38,6 +38,8 @@ pub struct ProcessSettings {
     pub role: &'static str,
     pub yaml: String,
     pub data: PathBuf,
+    /// The folder to which the worker writes its backups.
+    pub backups: Option<PathBuf>,
 }
 
 pub fn render(
@@ -58,7 +60,13 @@ pub fn render(
     let of_host = |host: &HostEntry| {
         let (common, own) = (&deployment.overrides, &host.overrides);
         let node = merged(node(deployment, state, host), [&common.node, &own.node]);
-        let worker = merged(worker(deployment, host), [&common.worker, &own.worker]);
+        // A folder that is named for one host alone is in that host's region.
+        let own_folder = own.worker.get("backup").and_then(|it| it.get("folder"));
+        let declared = ordered_mapping([(
+            "backup",
+            json!(own_folder.map(|_| json!({ "region": host.region }))),
+        )]);
+        let worker = merged(worker(deployment, host), [&common.worker, &declared, &own.worker]);
         let node_data =
             node_of(reader(path, &node), path).map_err(|it| prefix_problem_keys("node", it))?.data;
         let parsed = read_worker_from(reader(path, &worker), path);
@@ -72,9 +80,16 @@ pub fn render(
             }
             folders.into_iter().try_for_each(|(key, folder)| check_visible(key, folder, path))?;
         }
+        let backups = match parsed.backup.destination {
+            Some(Destination::Folder(folder)) => Some(folder),
+            _ => None,
+        };
         let processes = [
             process_settings("node", &node, node_data, host, path)?,
-            process_settings("worker", &worker, parsed.data, host, path)?,
+            ProcessSettings {
+                backups,
+                ..process_settings("worker", &worker, parsed.data, host, path)?
+            },
         ];
         Ok(HostSettings { processes, values })
     };
@@ -276,7 +291,7 @@ fn process_settings(
         let reason = format!("{role}.data must be an absolute path of letters, digits and / . _ -");
         return Err(SettingsProblems::whole_file(&file.display().to_string(), reason));
     }
-    Ok(ProcessSettings { role, yaml: to_yaml(keys), data })
+    Ok(ProcessSettings { role, yaml: to_yaml(keys), data, backups: None })
 }
 
 fn reader(file: &Path, keys: &Mapping) -> Reader {

@@ -1,8 +1,8 @@
 //! `cryptorun roster`: shows the roster, turns signed approvals on, and changes their settings.
 
 mod enable;
-mod keys;
-mod set;
+pub(super) mod keys;
+pub(super) mod set;
 mod show;
 
 use super::replication::rules;

@@ -60,7 +60,7 @@ fn cluster(quarantined: u64) -> (MockCluster, Arc<Mutex<Vec<ReconcileRequest>>>)
     let requests: Arc<Mutex<Vec<ReconcileRequest>>> = Arc::default();
     let known = Reconciliation {
         scope: warm_scope(),
-        order: Order { id: 900, forks },
+        order: Order { id: 900, forks, is_automatic: false },
         by: "ana".into(),
         reason: "looked".into(),
         at: at(0),

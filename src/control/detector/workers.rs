@@ -72,6 +72,7 @@ mod tests {
             opened_at: LogTime(0),
             renew_seq: 0,
             renewed_at: LogTime(0),
+            rhythm: Default::default(),
             barred: false,
             report: WorkerReport::default(),
             stalled: BTreeMap::new(),

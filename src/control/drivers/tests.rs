@@ -94,6 +94,14 @@ async fn a_webhook_is_sent_the_notice_under_its_id_and_token() {
 }
 
 #[tokio::test]
+async fn heartbeat_is_posted_without_any_alert() {
+    let (address, request) = serve_one_request("200 OK", "").await;
+    let way = Way::Heartbeat { url: format!("http://{address}/ping/abc") };
+    drivers().remind(&Driver { way, ..webhook(String::new()) }, &[], &[]).await.unwrap();
+    assert!(request.await.unwrap().starts_with("POST /ping/abc "));
+}
+
+#[tokio::test]
 async fn url_can_come_from_a_file_and_is_redacted() {
     let (at, server) = serve_one_request("200 OK", "ok").await;
     let mut file = tempfile::NamedTempFile::new().unwrap();

@@ -50,7 +50,27 @@ impl DriverAlerts {
 
 /// Sends reminders forever. Run it only while this node is the leader.
 pub(super) async fn remind(service: &Service) {
-    tokio::join!(repeat_alerts(service), repeat_traffic_notices(service));
+    tokio::join!(repeat_alerts(service), repeat_traffic_notices(service), send_heartbeats(service));
+}
+
+async fn send_heartbeats(service: &Service) {
+    let (mut failing, about) = (FailingReminders::default(), Name::new("heartbeat"));
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let drivers = read_machine(service.log(), |machine, _| {
+            let all = machine.cluster().into_iter().flat_map(|it| &it.config.notify.drivers);
+            all.filter(|it| it.1.way.is_heartbeat())
+                .map(|(name, it)| (name.clone(), it.clone()))
+                .collect::<Vec<_>>()
+        });
+        for (name, driver) in &drivers {
+            let outcome = service.deps().notification_sender.remind(driver, &[], &[]).await;
+            failing.record_result(name, &about, outcome);
+        }
+        if !drivers.is_empty() {
+            tokio::time::sleep(REPEAT_INTERVAL - POLL_INTERVAL).await;
+        }
+    }
 }
 
 /// The driver and subject of each failing reminder, so that a failure is logged only once.

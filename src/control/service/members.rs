@@ -1,7 +1,8 @@
 //! Membership changes: adding, removing and replacing nodes.
 //!
 //! A new node joins as a learner and becomes a voter once it has caught up. A replacement is a single change, so the
-//! number of voters never drops. Repeating a request resumes an interrupted attempt.
+//! number of voters never drops. A node that has lost its disk is first removed, so that it keeps its id without ever
+//! voting twice. Repeating a request resumes an interrupted attempt.
 //!
 //! Invariants:
 //!  1. A voter is not removed if the remaining voters could not form a quorum.
@@ -15,8 +16,9 @@ use crate::caller::Caller;
 use crate::log::{Member, MemberView};
 use crate::peer_rpc::Hello;
 use crate::problem::{ApiResult, RequestFailure};
-use cryptorun_core::model::command::{Command, RemoveNode, TurnedAway};
+use cryptorun_core::model::command::{Command, Outcome, RemoveNode, TurnedAway};
 use cryptorun_core::model::membership::MemberChange;
+use cryptorun_core::model::node_condition::NodeCondition;
 use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::restore::NodeAddress;
 use cryptorun_core::model::users::{Actor, Role};
@@ -35,13 +37,19 @@ impl Service {
         caller: &Caller,
         request: AddMemberRequest,
     ) -> ApiResult<Accepted> {
+        let _turn = self.state.member_change.lock().await;
         self.require_leader()?;
         let region = self.read_machine(|machine, _| resolve_region(machine, &request.region))?;
         let AddMemberRequest { node, raft, api, replaces, .. } = request;
         let address = NodeAddress { region: region.clone(), node, raft, api };
         check_size("a node's addresses", &address, NAMES_BYTES_MAX)?;
         let member = self.log().members().into_iter().find(|m| m.node == address.node);
-        let is_voter = member.as_ref().is_some_and(|member| member.voter);
+        let is_wiped = self.log().node_conditions().get(&node) == Some(&NodeCondition::Wiped)
+            && member.as_ref().is_some_and(|it| it.member.region == region);
+        if is_wiped {
+            self.read_machine(|machine, _| machine.may_rejoin(&address))?;
+        }
+        let is_voter = !is_wiped && member.as_ref().is_some_and(|member| member.voter);
         // Users must not be asked to approve a change that would then be refused.
         if !is_voter && self.read_machine(|machine, _| machine.roster().is_some()) {
             self.check_one_node_per_region(&address, replaces)?;
@@ -51,7 +59,14 @@ impl Service {
                 return Ok(());
             }
             self.check_one_node_per_region(&address, replaces)?;
-            let joined_disk = member.and_then(|member| member.member.disk).map(DiskId::number);
+            if is_wiped {
+                self.check_quorum_without(node)?;
+                self.log().remove(node).await?;
+            }
+            let joined_disk = member
+                .filter(|_| !is_wiped)
+                .and_then(|member| member.member.disk)
+                .map(DiskId::number);
             self.join_as_learner(&address, joined_disk).await?;
             // Catching up is slow, so the caller may have lost the admin role in the meantime.
             self.check_membership_command(caller, &Command::SetNodeAddress(address.clone()))
@@ -225,8 +240,18 @@ impl Service {
 
     /// Handles `DELETE /v1/cluster/members/{node}`. Leader only.
     pub async fn remove_member(&self, caller: &Caller, node: u64) -> ApiResult<Accepted> {
+        let _turn = self.state.member_change.lock().await;
         self.require_leader()?;
-        let member = self.find_member(node)?;
+        let member = match self.find_member(node) {
+            // The approval has already carried the request out.
+            Err(_) if self.read_machine(|machine, _| machine.has_permit_to_remove(node)) => {
+                return Ok(Accepted {
+                    index: *self.log().applied().borrow(),
+                    outcome: Outcome::Done,
+                });
+            }
+            found => found?,
+        };
         let leave = async {
             if member.voter {
                 self.check_quorum_without(node)?;

@@ -88,9 +88,13 @@ impl Service {
             let wiped = NodeCondition::Wiped;
             let (standing, cause) = match answer {
                 Ok((standing, _)) => (Some(standing), None),
-                Err(_) if conditions.get(&member.node) == Some(&wiped) => {
-                    (None, Some(format!("it {wiped}; see: cryptorun cluster replace --help")))
-                }
+                Err(_) if conditions.get(&member.node) == Some(&wiped) => (
+                    None,
+                    Some(format!(
+                        "it {wiped}; see: cryptorun cluster replace --region {}",
+                        member.member.region
+                    )),
+                ),
                 Err(error) => (None, Some(error.to_string())),
             };
             let agrees = match (&standing, compared) {
@@ -100,6 +104,7 @@ impl Service {
                 _ => None,
             };
             seen.push(NodeSeen {
+                is_wiped: conditions.get(&member.node) == Some(&wiped),
                 node: member.node,
                 region: member.member.region.clone(),
                 standing,

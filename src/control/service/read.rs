@@ -100,8 +100,8 @@ impl Service {
     /// the nodes that have a problem.
     pub(crate) fn local_view(&self) -> LocalView {
         let (region, conditions) = (self.region().clone(), self.log().node_conditions());
-        let timers = lock(&self.state.effect_timers).clone();
-        LocalView { region, wall: self.cluster_time(), conditions, timers }
+        let tracker = lock(&self.state.incident_tracker).clone();
+        LocalView { region, wall: self.cluster_time(), conditions, tracker }
     }
 
     /// Handles `GET /v1/status`.

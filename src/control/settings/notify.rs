@@ -14,8 +14,8 @@ use std::path::Path;
 /// The maximum number of escalation levels. There is never a need for more levels than there are notification drivers.
 const ESCALATION_LEVELS_MAX: usize = Notify::DRIVERS_MAX;
 /// The keys that select a driver's kind. Each driver has exactly one.
-const DRIVER_KINDS: [&str; 6] =
-    ["pagerduty", "opsgenie", "slack", "webhook", "alertmanager", "command"];
+const DRIVER_KINDS: [&str; 7] =
+    ["pagerduty", "opsgenie", "slack", "webhook", "alertmanager", "command", "heartbeat"];
 /// The minimum time before an approval request counts as unanswered. With a shorter time, the notification could still
 /// be on its way to the approvers.
 const UNANSWERED_AFTER_MIN: Millis = Millis::mins(1);
@@ -25,12 +25,12 @@ const UNANSWERED_AFTER_MIN: Millis = Millis::mins(1);
 pub(super) fn notify(r: &Reader) -> Notify {
     let map = r.map("notify");
     let drivers = drivers(&map, "drivers");
+    let mut pagers = drivers.clone();
+    pagers.retain(|_, it| !it.way.is_heartbeat());
     let ladder = match map.has("ladder") {
-        true => read_escalation_levels(&map, &drivers),
-        false if drivers.is_empty() => Vec::new(),
-        false => {
-            vec![EscalationLevel { after: Millis::ZERO, ring: drivers.keys().cloned().collect() }]
-        }
+        true => read_escalation_levels(&map, &pagers),
+        false if pagers.is_empty() => Vec::new(),
+        false => vec![EscalationLevel { after: Millis::ZERO, ring: pagers.into_keys().collect() }],
     };
     Notify { drivers, ladder }
 }
@@ -109,7 +109,7 @@ fn driver(entry: &Reader) -> Option<Driver> {
         path
     };
     let needs_key = entry.has("pagerduty") || entry.has("opsgenie");
-    let takes_token = entry.has("webhook") || entry.has("alertmanager");
+    let takes_token = entry.has("webhook") || entry.has("alertmanager") || entry.has("heartbeat");
     let bearer_file = file("key_file", needs_key).or(file("bearer_file", takes_token));
     if needs_key && !entry.has("key_file") {
         entry.problem(
@@ -122,7 +122,8 @@ fn driver(entry: &Reader) -> Option<Driver> {
         let reason = format!("must have one of {}", DRIVER_KINDS.join(", "));
         entry.problem("", reason, "{webhook: \"https://pager.example/cryptorun\"}");
     }
-    let way = webhook.or(alertmanager).or(command).or(pager).or(slack)?;
+    let heartbeat = url("heartbeat").map(|url| Way::Heartbeat { url });
+    let way = webhook.or(alertmanager).or(command).or(pager).or(slack).or(heartbeat)?;
     let bearer_file = bearer_file.map(|path| path.display().to_string());
     Some(Driver { way, bearer_file, may_refuse: false })
 }
@@ -207,7 +208,7 @@ pub(super) fn check_on_silence(
 ) {
     for (id, policy) in scopes {
         let Some(silence) = &policy.on_silence else { continue };
-        if notify.drivers.is_empty() {
+        if notify.ladder.is_empty() {
             let reason = format!("{id} has on_silence, which needs a notification driver");
             r.problem("notify", reason, "notify: {drivers: {pager: {webhook: …}}}");
         }

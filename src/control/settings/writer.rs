@@ -179,7 +179,9 @@ fn notify(text: &mut String, notify: &Notify) {
     for (name, it) in &notify.drivers {
         let _ = writeln!(text, "    {name}: {}", driver(it));
     }
-    let _ = writeln!(text, "  ladder:");
+    if !notify.ladder.is_empty() {
+        let _ = writeln!(text, "  ladder:");
+    }
     for level in &notify.ladder {
         let (after, ring) = (format_duration(level.after), list(&level.ring));
         let _ = writeln!(text, "    - {{ after: {after}, notify: {ring} }}");

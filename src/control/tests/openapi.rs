@@ -326,6 +326,7 @@ fn operation(
         Permission::Worker => "a worker".to_owned(),
         Permission::AnyWorker => "a worker, even one that the roster does not list".to_owned(),
         Permission::Guest => "the invitation's certificate".to_owned(),
+        Permission::RoleOr(role, Exception::Worker) => format!("role {role}, or a worker"),
         Permission::RoleOr(role, Exception::Guest) => {
             format!("role {role}, or the invitation's certificate")
         }

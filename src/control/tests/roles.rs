@@ -54,7 +54,9 @@ fn is_permitted(who: &Caller, role: Option<Role>, need: Permission) -> bool {
         Permission::Any => true,
         // These requests are about a worker's session.
         Permission::Worker | Permission::AnyWorker | Permission::SessionOwner => worker,
-        Permission::RoleOrWorker(least) => worker || role.is_some_and(|role| role.includes(least)),
+        Permission::RoleOrWorker(least) | Permission::RoleOr(least, Exception::Worker) => {
+            worker || role.is_some_and(|role| role.includes(least))
+        }
         // No user is suspended, and the example of a rule change needs an admin.
         Permission::Role(least) | Permission::RoleOr(least, _) => {
             role.is_some_and(|role| role.includes(least))

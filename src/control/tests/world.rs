@@ -53,6 +53,8 @@ pub(crate) fn region_record(name: &str, at: u64) -> RegionRecord {
         reported_at: Some(LogTime(at)),
         clock_wrong_at: None,
         troubles: Default::default(),
+        space: Default::default(),
+        pending_node_change: None,
     }
 }
 

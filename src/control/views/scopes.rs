@@ -54,10 +54,7 @@ pub fn scope_status(
         residency: scope.policy.residency.clone(),
         job: machine.is_job(scope),
         last_run: machine.last_job_run(scope).cloned(),
-        backups: sinks_of(machine, &scope.id)
-            .into_iter()
-            .filter_map(|(region, (_, report))| Some((region, report.backup?)))
-            .collect(),
+        backups: scope.backups.regions.clone(),
         drill: machine.drills().get(&scope.id).map(Drill::status),
     }
 }

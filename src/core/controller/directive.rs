@@ -12,6 +12,7 @@ use crate::model::plan::Step;
 use crate::model::promotion::{Promotion, PromotionId, State};
 use crate::model::reconcile::Order;
 use crate::model::roster::moves::{EndedStatement, MoveProof};
+use crate::model::rules::RuleId;
 use crate::model::scope::{Epoch, PartitionWrites, Phase, Reservation, Scope, ScopeId};
 use crate::model::session::{Session, SessionKey, WorkerAddresses};
 use crate::types::position::Position;
@@ -60,6 +61,12 @@ pub struct Directive {
     /// The age at which the holder removes the scope's data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<Millis>,
+    /// Whether this region is to take a backup now.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub back_up: bool,
+    /// The latest rule change that permits a destructive change of the scope's history.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_permit: Option<RuleId>,
     /// The number of the roster entry in force; absent while signed approvals are off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub roster: Option<u64>,
@@ -89,6 +96,8 @@ impl Directive {
             validate: None,
             merged_at: None,
             retention: None,
+            back_up: false,
+            last_permit: None,
             roster: None,
             proof: None,
             ended_statements: Vec::new(),
@@ -101,7 +110,7 @@ impl Directive {
         self.members.iter().chain(peers).any(|region| region != own)
     }
 
-    /// Returns whether two directives are equal, ignoring `rev`, `members`, `validate`, `merged_at`, `roster` and `proof`.
+    /// Returns whether two directives are equal, ignoring `rev` and the fields that do not change a worker's role.
     pub fn same_content(&self, other: &Self) -> bool {
         let Self { scope, rev: _, want, epochs, peers, .. } = self;
         let Self { reconcile, partition_writes, quarantined, residency, retention, .. } = self;
@@ -214,6 +223,8 @@ pub fn directives_for_session(machine: &Machine, key: &SessionKey) -> Vec<Direct
                     .cluster()
                     .and_then(|it| it.config.retention.get(&scope.id))
                     .copied(),
+                back_up: scope.backups.ordered_from.as_ref() == Some(&session.region),
+                last_permit: scope.last_permit,
                 roster: machine.roster().map(|roster| roster.number),
                 proof: machine.move_proof(&scope.id).cloned(),
                 ended_statements: scope.ended_statements.clone(),

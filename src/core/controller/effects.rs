@@ -5,6 +5,10 @@
 //!
 //! An effect exists as soon as its measure is outside the target or unknown, and pages once it is past its limit.
 
+mod window;
+
+pub use window::EffectWindows;
+
 use crate::machine::Machine;
 use crate::model::checks::Check;
 use crate::model::config::market::VENUES;
@@ -13,15 +17,17 @@ use crate::model::promotion::{Kind, PromotionId, State};
 use crate::model::report::ScopeReport;
 use crate::model::scope::{Scope, ScopeId, Tier};
 use crate::model::slo::{Level, Objective};
+use crate::model::subject::Subject;
 use crate::types::region::{Link, RegionName};
 use crate::types::time::{Millis, WallTime};
-use std::collections::BTreeMap;
 
 /// How long data may take to catch up, for example after a start or after the quorum has returned.
 const CATCH_UP_TIME: Millis = Millis::secs(30);
 /// How long a copy may be unreported. With a batch every 20 s, its candles are then past their warning level.
 const UNREPORTED_LIMIT: Millis = Millis::secs(70);
 const NO_TRADES_LIMIT: Millis = Millis::secs(30);
+/// Longer than a worker reports one failed read.
+const FAILED_READS_LIMIT: Millis = Millis::secs(45);
 const WITHHELD_LIMIT: Millis = Millis::secs(60);
 /// How long a worker may take to repair a copy that contradicts another.
 const REPAIR_TIME: Millis = Millis::mins(5);
@@ -39,6 +45,8 @@ pub enum EffectKind {
     NoTrades(String),
     /// The proven data of a region's copy is old, or its age is unknown.
     OldCopy(RegionName),
+    /// Many reads in a region fail.
+    FailedReads(RegionName),
     /// Too many of a venue's pairs have no recent proof.
     StalePairs(String),
     /// A region's copy contradicts the others, or keeps failing a check after a split brain.
@@ -51,10 +59,12 @@ pub enum EffectKind {
 
 impl EffectKind {
     /// Returns the region or the venue at which the effect is measured.
-    pub fn place(&self) -> Option<&str> {
+    pub fn place(&self) -> Option<Subject> {
         match self {
-            Self::OldCopy(region) | Self::CopyInDoubt(region) => Some(region.as_str()),
-            Self::NoTrades(venue) | Self::StalePairs(venue) => Some(venue),
+            Self::OldCopy(region) | Self::CopyInDoubt(region) | Self::FailedReads(region) => {
+                Some(region.into())
+            }
+            Self::NoTrades(venue) | Self::StalePairs(venue) => Some(Subject::Venue(venue.clone())),
             _ => None,
         }
     }
@@ -67,50 +77,21 @@ pub struct Effect<'m> {
     /// The time since users were last served well, as far as it is known.
     pub lasting: Millis,
     pub is_past_limit: bool,
+    /// The longest pause, if the effect is past its limit only because it keeps returning.
+    pub pause: Option<Millis>,
     /// Whether the measure is unknown, as opposed to outside its target.
     is_unknown: bool,
 }
 
-/// The time for which a node has observed each current effect while it had a quorum.
-///
-/// Every node keeps these timers, so a change of leader does not restart them.
-#[derive(Clone, Debug, Default)]
-pub struct EffectTimers(BTreeMap<(ScopeId, EffectKind), EffectTimer>);
-
-#[derive(Clone, Copy, Debug, Default)]
-struct EffectTimer {
-    observed: Millis,
-    /// The effect's duration at the next observation. It gives the age of a copy that is no longer reported.
-    lasting: Millis,
-    /// The last part of `observed` in which the measure was unknown.
-    unknown: Millis,
-}
-
-impl EffectTimers {
-    /// Returns the timers after a further observation.
-    #[must_use]
-    pub fn advanced(&self, machine: &Machine, now: WallTime, elapsed: Millis) -> Self {
-        let advance = |Effect { scope, kind, lasting, is_unknown, .. }| {
-            let key = (scope.id.clone(), kind);
-            let before = self.0.get(&key);
-            let observed = Millis(before.map_or(0, |it| it.observed.0 + elapsed.0));
-            let unknown =
-                Millis(before.filter(|_| is_unknown).map_or(0, |it| it.unknown.0 + elapsed.0));
-            (key, EffectTimer { observed, lasting: Millis(lasting.0 + elapsed.0), unknown })
-        };
-        Self(measure(machine, now, self).into_iter().map(advance).collect())
-    }
-
-    fn get(&self, scope: &Scope, kind: EffectKind) -> EffectTimer {
-        self.0.get(&(scope.id.clone(), kind)).copied().unwrap_or_default()
-    }
-}
-
 /// Returns all current effects. A drained region has none, because its users have asked for the outage.
-pub fn measure<'m>(machine: &'m Machine, now: WallTime, timers: &EffectTimers) -> Vec<Effect<'m>> {
+pub fn measure<'m>(
+    machine: &'m Machine,
+    now: WallTime,
+    windows: &EffectWindows,
+) -> Vec<Effect<'m>> {
     let mut found = Vec::new();
     for scope in machine.scopes().values().filter(|it| !it.history.is_empty()) {
-        let meter = Meter { machine, scope, now, timers };
+        let meter = Meter { machine, scope, now, windows };
         found.extend(meter.overdue_move());
         if machine.silencing_drain(&scope.assigned).is_none() {
             found.extend(
@@ -122,6 +103,7 @@ pub fn measure<'m>(machine: &'m Machine, now: WallTime, timers: &EffectTimers) -
         }
         found.extend(meter.members().filter_map(|region| meter.old_copy(region)));
         found.extend(meter.members().filter_map(|region| meter.copy_in_doubt(region)));
+        found.extend(meter.members().filter_map(|region| meter.failed_reads(region)));
         for venue in VENUES {
             found.extend(meter.no_trades(venue).into_iter().chain(meter.stale_pairs(venue)));
         }
@@ -148,16 +130,17 @@ struct Meter<'m, 't> {
     machine: &'m Machine,
     scope: &'m Scope,
     now: WallTime,
-    timers: &'t EffectTimers,
+    windows: &'t EffectWindows,
 }
 
 impl<'m> Meter<'m, '_> {
     /// Builds an effect that is past its limit once it has been observed for `limit`, or never if that is `None`.
     fn effect(&self, kind: EffectKind, lasting: Millis, limit: Option<Millis>) -> Effect<'m> {
-        let observed = self.timers.get(self.scope, kind.clone()).observed;
-        let is_past_limit = limit.is_some_and(|limit| observed >= limit);
+        let observed = self.windows.spell(self.scope, &kind).observed;
+        let pause = limit.and_then(|it| self.windows.intermittent_pause(self.scope, &kind, it));
+        let is_past_limit = pause.is_some() || limit.is_some_and(|limit| observed >= limit);
         let lasting = lasting.max(observed);
-        Effect { scope: self.scope, kind, lasting, is_past_limit, is_unknown: false }
+        Effect { scope: self.scope, kind, lasting, is_past_limit, pause, is_unknown: false }
     }
 
     /// Builds an effect whose measure is unknown. During an outage that has paged, the effect may have been observed for
@@ -165,8 +148,9 @@ impl<'m> Meter<'m, '_> {
     fn unknown(&self, kind: EffectKind, lasting: Millis, limit: Millis) -> Effect<'m> {
         let mut open = self.machine.incidents().values().filter(|it| it.ended.is_none());
         let may_report = open.any(|it| it.opening.scopes.contains(&self.scope.id))
-            && self.timers.get(self.scope, kind.clone()).unknown < CATCH_UP_TIME;
-        Effect { is_unknown: true, ..self.effect(kind, lasting, (!may_report).then_some(limit)) }
+            && self.windows.spell(self.scope, &kind).unknown < CATCH_UP_TIME;
+        let effect = self.effect(kind, lasting, Some(limit));
+        Effect { is_unknown: true, is_past_limit: effect.is_past_limit && !may_report, ..effect }
     }
 
     fn members(&self) -> impl Iterator<Item = &'m RegionName> {
@@ -178,29 +162,32 @@ impl<'m> Meter<'m, '_> {
         let failover = || {
             machine.open_promotions().find(|it| it.scope == scope.id && it.kind != Kind::Switchover)
         };
-        let (lasting, limit) = machine.vacancy(scope).or_else(|| {
+        let observed = self.windows.spell(scope, &EffectKind::NoWriter).observed;
+        let repeated =
+            || Some((machine.repeated_lapses(scope)?.1, machine.detection_time(&scope.id)));
+        let (lasting, limit) = machine.vacancy(scope).or_else(repeated).or_else(|| {
             let holder =
                 machine.live_lease(&scope.id).and_then(|it| machine.live_session(&it.holder));
             let cause = holder.and_then(|it| it.report.scopes.get(&scope.id)?.read_only_cause());
             let is_being_sealed = scope.reservation.is_some() && failover().is_some();
-            let observed = self.timers.get(scope, EffectKind::NoWriter).observed;
             (scope.id.tier != Tier::Hot && (cause.is_some() || is_being_sealed))
                 .then(|| (observed, machine.detection_time(&scope.id)))
         })?;
         // The controller acts first. Users are paged once it asks them, or if it does nothing.
-        let is_past_limit = match failover() {
-            Some(failover) => {
-                failover.state == State::Waiting || lasting.0 > limit.0 + CATCH_UP_TIME.0
-            }
-            None => lasting.0 > limit.0 + REACTION_TIME.0,
-        };
-        Some(Effect {
-            scope,
-            kind: EffectKind::NoWriter,
-            lasting,
-            is_past_limit,
-            is_unknown: false,
-        })
+        let limit = Millis(limit.0 + failover().map_or(REACTION_TIME, |_| CATCH_UP_TIME).0);
+        let effect = self.effect(EffectKind::NoWriter, lasting, Some(limit));
+        // Elections lengthen a vacancy too, so a holder gets one lease's time with a quorum.
+        let had_chance = observed >= machine.session_expiry().min(limit);
+        let is_past_limit = effect.is_past_limit
+            || lasting > limit && had_chance
+            || failover().is_some_and(|it| it.state == State::Waiting);
+        Some(Effect { is_past_limit, ..effect })
+    }
+
+    fn failed_reads(&self, region: &RegionName) -> Option<Effect<'m>> {
+        self.machine.sink_of(region, &self.scope.id)?.0.report.failed_reads.as_ref()?;
+        let kind = EffectKind::FailedReads(region.clone());
+        Some(self.effect(kind, Millis::ZERO, Some(FAILED_READS_LIMIT)))
     }
 
     fn withheld(&self) -> Option<Effect<'m>> {
@@ -234,7 +221,7 @@ impl<'m> Meter<'m, '_> {
             // A region that is still being installed has no readers.
             let hot = machine.scopes().get(&ScopeId::new(Tier::Hot, region.as_str()));
             let is_installed = hot.is_none_or(|it| !it.history.is_empty());
-            let age = self.timers.get(scope, kind()).lasting;
+            let age = self.windows.spell(scope, &kind()).lasting;
             let limit =
                 if limits.level(age.0) > Level::Ok { CATCH_UP_TIME } else { UNREPORTED_LIMIT };
             return is_installed.then(|| self.unknown(kind(), age, limit));

@@ -9,10 +9,11 @@
 //! start and the end of each incident that pages, and notifications are derived from those records.
 
 mod action;
+mod dangers;
 mod group;
 mod headline;
 mod impact;
-mod recoveries;
+mod phase;
 mod subject;
 #[cfg(test)]
 mod tests;
@@ -20,24 +21,22 @@ mod tests;
 use crate::model::diagnosis::IncidentCause;
 use crate::model::tls_key::{SeenCertificate, describe_expiry};
 pub use action::{remedy, worker_advice};
-pub use recoveries::Recoveries;
+pub use phase::{Assessment, Phase, Tracker, assess};
 
-use crate::controller::effects::{Effect, EffectKind, EffectTimers};
+use crate::controller::effects::{Effect, EffectKind};
 use crate::machine::Machine;
 use crate::machine::diagnose::{self, Class, Diagnosis};
 use crate::machine::notify::incidents::is_page_due;
-use crate::model::command::{Command, truncate_text};
-use crate::model::incident::{IncidentRecord, OpenIncident};
+use crate::model::command::truncate_text;
+use crate::model::incident::OpenIncident;
 use crate::model::node_condition::NodeCondition;
-use crate::model::report::DiskState;
-use crate::model::scope::{Scope, ScopeId, Tier};
+use crate::model::scope::{Scope, ScopeId};
 use crate::model::severity::Severity;
 use crate::types::name::Name;
 use crate::types::region::RegionName;
 use crate::types::time::{Millis, WallTime};
 use group::{Cause, Group, group_by_cause};
 use serde::{Deserialize, Serialize};
-use std::cell::LazyCell;
 use std::collections::BTreeMap;
 
 /// How long a node must be unreachable to be confirmed as down. A restart takes less.
@@ -46,11 +45,6 @@ const NODE_DOWN_AFTER: Millis = Millis::secs(10);
 const UNLISTED_WORKER_LIMIT: Millis = Millis::secs(30);
 /// A leader election takes less than this.
 const MAX_ELECTION_DURATION: Millis = Millis::secs(10);
-
-/// The subjects of incidents that concern all nodes.
-const DIVERGENCE_SUBJECT: &str = "cluster history";
-const SLOW_COMMITS_SUBJECT: &str = "node disks";
-const RESTORE_SUBJECT: &str = "restore";
 
 /// An ongoing incident: one root cause, its effect on users, and the action that an operator should take next.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,7 +86,7 @@ pub struct LocalView {
     pub wall: WallTime,
     /// The nodes that respond but have a problem.
     pub conditions: BTreeMap<u64, NodeCondition>,
-    pub timers: EffectTimers,
+    pub tracker: Tracker,
 }
 
 impl LocalView {
@@ -131,59 +125,18 @@ pub fn incidents(
     diagnoses: &[Diagnosis],
     local: &LocalView,
 ) -> Vec<ActiveIncident> {
-    let groups = group_by_cause(machine, diagnoses, local);
+    describe_groups(machine, &group_by_cause(machine, diagnoses, local), local)
+}
+
+fn describe_groups(
+    machine: &Machine,
+    groups: &[Group<'_>],
+    local: &LocalView,
+) -> Vec<ActiveIncident> {
     let shown = groups.iter().filter(|it| it.is_shown(machine));
     let mut found: Vec<_> = shown.map(|group| group.describe(machine, local)).collect();
     found.sort_by_key(|it| (it.severity, !it.confirmed));
     found
-}
-
-/// Returns the subjects of the open incidents whose effects are measured to have ended.
-pub fn ended_incidents(machine: &Machine, diagnoses: &[Diagnosis], local: &LocalView) -> Vec<Name> {
-    let recovering = recovering_incidents(machine, diagnoses, local).into_iter();
-    let recovered = recovering.filter(|it| !lacks_new_data(machine, it, local.wall));
-    recovered.map(|it| it.opening.subject.clone()).collect()
-}
-
-/// Returns the open incidents that have no effect now, and so justify no page.
-///
-/// An effect on one of an incident's scopes counts if no page covers it, so that users are never affected between two
-/// pages.
-pub fn recovering_incidents<'m>(
-    machine: &'m Machine,
-    diagnoses: &[Diagnosis],
-    local: &LocalView,
-) -> Vec<&'m IncidentRecord> {
-    let groups = LazyCell::new(|| group_by_cause(machine, diagnoses, local));
-    let continues = |OpenIncident { subject, scopes, .. }: &OpenIncident| {
-        // A node that does not respond cannot say whether it still differs.
-        let mut regions = machine.regions().keys();
-        *subject == DIVERGENCE_SUBJECT
-            && regions.any(|it| diagnose::node_unreachable(machine, it).is_some())
-            || groups.iter().any(|it| it.subject == subject.as_str() && it.has_effect())
-            // A fault at an earlier stage hides whether this copy or venue has recovered.
-            || groups.iter().flat_map(|it| &it.effects).any(|it| it.kind.place() == Some(subject.as_str()))
-            || unpaged_effects(machine, &groups).any(|it| scopes.contains(&it.scope.id))
-    };
-    machine
-        .incidents()
-        .values()
-        .filter(|it| it.ended.is_none() && !continues(&it.opening))
-        .collect()
-}
-
-/// Returns whether an incident's region has a copy without new data since the page. After a quick failover, such a copy
-/// is still within its target, but it has not recovered. History takes minutes, so it is awaited only on a faulty disk.
-fn lacks_new_data(machine: &Machine, record: &IncidentRecord, now: WallTime) -> bool {
-    let region = RegionName::from(record.opening.subject.as_str());
-    let age = |scope: &Scope| {
-        let (session, report) = machine.sink_of(&region, &scope.id)?;
-        let is_awaited = scope.id.tier == Tier::Warm
-            || scope.id.tier == Tier::Cold && session.report.disk != DiskState::Ok;
-        machine.proven_age(scope, report, now).filter(|_| is_awaited)
-    };
-    machine.silencing_drain(&region).is_none()
-        && machine.scopes().values().filter_map(age).any(|it| it > now.since(record.opened.wall))
 }
 
 /// Returns whether users are affected in a way that no page covers.
@@ -197,7 +150,7 @@ fn unpaged_effects<'a>(
 ) -> impl Iterator<Item = &'a Effect<'a>> {
     groups
         .iter()
-        .filter(|it| !machine.open_incident(&it.subject).is_some_and(|it| is_page_due(machine, it)))
+        .filter(|it| !it.record(machine).is_some_and(|it| is_page_due(machine, it)))
         .flat_map(|it| &it.effects)
 }
 
@@ -224,7 +177,7 @@ impl Group<'_> {
     /// Returns whether the fault pages before users notice it.
     fn is_danger(&self) -> bool {
         match self.cause {
-            Cause::CertificatesDue(_, is_urgent) => is_urgent,
+            Cause::Danger(ref danger) => danger.severity == Severity::Page,
             Cause::Diagnosed(found) => {
                 found.confirmed && matches!(found.class, Class::DuplicateWorker { .. })
             }
@@ -269,6 +222,7 @@ impl Group<'_> {
         }
         let own = match self.cause {
             Cause::Diagnosed(_) | Cause::Unknown => None,
+            Cause::Danger(ref danger) => return (danger.severity, true),
             Cause::UnlistedWorker(offer) => {
                 return match machine.admission_request(offer) {
                     // The request pages by itself.
@@ -328,12 +282,13 @@ impl Group<'_> {
             Cause::Node(_, NodeCondition::DiskSlow) => IncidentCause::NodeDiskSlow,
             Cause::SlowCommits => IncidentCause::CommitsSlow,
             Cause::RosterIncomplete => IncidentCause::RosterIncomplete,
-            Cause::CertificatesDue(..) => IncidentCause::CertificatesDue,
+            Cause::Danger(ref danger) => danger.cause,
             Cause::Restore => IncidentCause::RestoreWaiting,
             Cause::DrillFailed(..) => IncidentCause::DrillFailed,
             Cause::UnlistedWorker(_) => IncidentCause::UnlistedWorker,
             Cause::Unknown => match self.main_effect().map(|it| &it.kind) {
                 Some(EffectKind::JobFailed) => IncidentCause::JobFailed,
+                Some(EffectKind::FailedReads(_)) => IncidentCause::ReadsFail,
                 Some(EffectKind::MoveOverdue(_)) => IncidentCause::PromotionOverdue,
                 _ => IncidentCause::Unknown,
             },
@@ -345,7 +300,7 @@ impl Group<'_> {
 
     fn describe(&self, machine: &Machine, local: &LocalView) -> ActiveIncident {
         let (severity, confirmed) = self.urgency(machine);
-        let recorded = machine.open_incident(&self.subject).filter(|_| !self.effects.is_empty());
+        let recorded = self.record(machine).filter(|_| !self.effects.is_empty());
         let recorded = recorded.map(|it| machine.now().log.since(it.began.log));
         let lasting = match self.cause {
             Cause::DrillFailed(_, report) => machine.now().log.since(report.ended.log),
@@ -361,7 +316,7 @@ impl Group<'_> {
             }
         };
         ActiveIncident {
-            subject: self.subject.clone(),
+            subject: self.subject.to_string(),
             cause: self.incident_cause(),
             severity,
             confirmed,
@@ -377,16 +332,6 @@ impl Group<'_> {
             steps: Vec::new(),
         }
     }
-}
-
-/// Returns the commands that record new paging incidents, and that add newly affected scopes to open ones.
-pub fn open_incident_commands(machine: &Machine, incidents: &[ActiveIncident]) -> Vec<Command> {
-    let is_due = |it: &&ActiveIncident| match machine.open_incident(&it.subject) {
-        Some(record) => it.scopes.iter().any(|scope| !record.opening.scopes.contains(scope)),
-        None => it.confirmed,
-    };
-    let pages = incidents.iter().filter(|it| it.severity == Severity::Page);
-    pages.filter(is_due).map(|it| Command::OpenIncident(OpenIncident::of(it))).collect()
 }
 
 impl OpenIncident {

@@ -50,6 +50,7 @@ pub fn due_commands(machine: &Machine) -> Vec<Command> {
         }
         if !moving {
             commands.extend(regrant(machine, scope));
+            commands.extend(machine.automatic_merge(scope).map(Command::Reconcile));
             // A drill's failover is already approved, so users are not asked for another one.
             match drills::next_command(machine, scope) {
                 Some(command) if is_drill_step_possible(machine, &command) => {

@@ -1,8 +1,10 @@
 //! What the regions report, and the incidents that follow from it.
 
+mod backups;
 mod incidents;
 mod measures;
 mod reports;
+mod space;
 
 use crate::machine::Machine;
 use crate::model::incident::IncidentRecord;

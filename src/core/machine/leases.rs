@@ -7,6 +7,7 @@
 mod applications;
 mod duplicates;
 mod jobs;
+mod lapses;
 pub mod lease_expiry;
 pub(super) mod sessions;
 
@@ -129,7 +130,9 @@ impl Machine {
             required,
             unsealed: unsealed.clone(),
         };
+        let lapses = self.recent_lapses(scope);
         self.change_scope(context, &reserve.scope, |scope| {
+            scope.lapses = lapses;
             scope.highest = token;
             scope.phase = Phase::Sealing;
             scope.reservation = Some(reservation);
@@ -410,6 +413,7 @@ impl Machine {
         self.change_scope(context, id, |scope| {
             if promotion.is_some() {
                 scope.regrants.clear();
+                scope.lapses.clear();
             } else if !scope.history.is_empty() && follows_crash {
                 scope.regrants.push(at.log);
                 let surplus = scope.regrants.len().saturating_sub(16);

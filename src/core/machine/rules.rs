@@ -216,6 +216,9 @@ impl Machine {
     }
 
     pub(super) fn apply_rule(&mut self, context: &mut ApplyContext, rule: &RuleChange) {
+        if let Some(change) = rule.change.member_change() {
+            self.set_pending_node_change(context, change.region(), Some(rule.id));
+        }
         match &rule.change {
             RuleDiff::Restore { .. } => {
                 self.approve_restore(context);
@@ -228,7 +231,10 @@ impl Machine {
             // The roster's entry is in the statement.
             RuleDiff::Roster(change) => self.remove_tls_keys(context, change),
             // A permit is the applied rule change itself.
-            RuleDiff::Members(_) | RuleDiff::Data(_) | RuleDiff::ClusterVersion { .. } => {}
+            RuleDiff::Data(permit) => {
+                self.change_scope(context, &permit.scope, |it| it.last_permit = Some(rule.id))
+            }
+            RuleDiff::Members(_) | RuleDiff::ClusterVersion { .. } => {}
             RuleDiff::Drain { region, span } => self.begin_drain(context, rule, region, *span),
             RuleDiff::Switchover { scope, to, at } => {
                 self.add_scheduled(context, rule, (scope, to, *at))
@@ -399,7 +405,10 @@ impl Machine {
             RuleDiff::Adopt => self.may_adopt(),
             RuleDiff::Members(change) => self.validate_member_change(change),
             RuleDiff::Data(permit) => self.validate_data_permit(permit),
-            RuleDiff::Roster(_) => Ok(()), // `roster_after` checks it.
+            // `roster_after` checks the rest.
+            RuleDiff::Roster(_) => {
+                change.member_change().map_or(Ok(()), |it| self.validate_member_change(&it))
+            }
         }
     }
 

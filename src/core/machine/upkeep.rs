@@ -34,6 +34,8 @@ impl Machine {
         self.finish_retirements(context);
         self.void_obsolete_requests(context);
         self.apply_on_silence(context);
+        self.schedule_backups(context);
+        self.record_disk_space(context);
         let is_over = |scope: &&Scope| scope.pause.as_ref().is_some_and(|pause| pause.is_over(now));
         let unpaused: Vec<ScopeId> =
             self.leases.scopes.values().filter(is_over).map(|scope| scope.id.clone()).collect();

@@ -90,6 +90,7 @@ impl Replay {
         let renewal = renewal.filter(|(session, seq)| self.renew_seq(session) != Some(*seq));
         let entry = Entry { stamp, actor, via, request, command };
         let mut handle = |machine: &mut Machine, context: &mut ApplyContext, command: &Command| {
+            machine.forget_lapses();
             apply_command(machine, context, command, version)
         };
         let answer =

@@ -196,7 +196,8 @@ causes! {
     NodeDiskHung "node_disk_hung", CommitsSlow "commits_slow", NodesDiverged "nodes_diverged",
     RestoreWaiting "restore_waiting", JobFailed "job_failed", DrillFailed "drill_failed",
     UnlistedWorker "unlisted_worker", RosterIncomplete "roster_incomplete", CertificatesDue "certificates_due",
-    Unknown "unknown",
+            DiskFilling "disk_filling", BackupAtRisk "backup_at_risk", NoPager "no_pager", ReadsFail "reads_fail",
+            Unknown "unknown",
 }
 
 impl fmt::Display for IncidentCause {

@@ -103,6 +103,9 @@ pub enum Way {
     },
     /// Posts a message to a Slack incoming webhook.
     Slack { url: String },
+    /// Posts every minute while the cluster has a leader, to a service that pages when the posts stop. It gets no
+    /// notices.
+    Heartbeat { url: String },
 }
 
 impl Way {
@@ -114,6 +117,7 @@ impl Way {
             Self::Pagerduty { .. } => "pagerduty",
             Self::Opsgenie { .. } => "opsgenie",
             Self::Slack { .. } => "slack",
+            Self::Heartbeat { .. } => "heartbeat",
         }
     }
 
@@ -124,6 +128,7 @@ impl Way {
             | Self::Alertmanager { url }
             | Self::Pagerduty { url }
             | Self::Opsgenie { url }
+            | Self::Heartbeat { url }
             | Self::Slack { url } => Some(url),
             Self::Command { .. } => None,
         }
@@ -135,6 +140,7 @@ impl Way {
             | Self::Alertmanager { url }
             | Self::Pagerduty { url }
             | Self::Opsgenie { url }
+            | Self::Heartbeat { url }
             | Self::Slack { url } => Some(url),
             Self::Command { .. } => None,
         }
@@ -143,6 +149,10 @@ impl Way {
     /// Returns whether the receiver keeps an alert open until it is resolved.
     pub fn keeps_alerts(&self) -> bool {
         matches!(self, Self::Pagerduty { .. } | Self::Opsgenie { .. })
+    }
+
+    pub fn is_heartbeat(&self) -> bool {
+        matches!(self, Self::Heartbeat { .. })
     }
 
     /// Returns whether the receiver forgets active alerts unless they are sent again.

@@ -1,7 +1,7 @@
 //! Reconciliation: merging the forks that diverged when a scope moved, as far as rules can resolve them.
 //!
 //! A fork's rows are whole candles, and each records the trades that it contains, so forks and current data can be
-//! merged without counting a trade twice. A user orders the merge for the forks that they inspected. The scope's holder
+//! merged without counting a trade twice. The controller or a user orders the merge of certain forks. The scope's holder
 //! performs it under its own token, and reports the result for each row.
 //!
 //! Invariants:
@@ -88,6 +88,9 @@ pub struct Order {
     pub id: u64,
     /// The [`digest`] of the forks to merge.
     pub forks: Hash,
+    /// Whether no user has inspected the forks, so that they may add only what the venue confirms.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_automatic: bool,
 }
 
 /// The holder's report on a merge order.
@@ -137,7 +140,7 @@ pub struct Reconciliation {
     pub scope: ScopeId,
     /// The order that was sent to the scope's holder.
     pub order: Order,
-    /// The user who made the request.
+    /// The user who made the request, or `controller`.
     pub by: OperatorId,
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub reason: FreeText,

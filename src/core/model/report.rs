@@ -5,10 +5,12 @@
 use crate::model::application::JobState;
 use crate::model::backup_state::BackupState;
 use crate::model::checks::{Check, CheckResult, ValidationProgress};
+use crate::model::disk_space::{DiskSpace, SpaceTrend};
 use crate::model::fresh_pairs::FreshPairs;
 use crate::model::job::JobResult;
 use crate::model::newer_history::NewerHistory;
 use crate::model::reconcile::ReconcileResult;
+use crate::model::rules::RuleId;
 use crate::model::scope::{ScopeId, SinkRole};
 use crate::types::clock_offset::Offset;
 use crate::types::link_stats::Path;
@@ -45,6 +47,28 @@ pub struct WorkerReport {
     pub reach: BTreeMap<RegionName, Path>,
     /// The number of writes that the worker's sinks have rejected since the worker started, by scope.
     pub fenced: BTreeMap<ScopeId, u64>,
+    /// The volume of the worker's data folder.
+    #[serde(default)]
+    pub space: Option<DiskSpace>,
+    /// Set while many of the recent reads have failed.
+    #[serde(default)]
+    pub failed_reads: Option<FailedReads>,
+}
+
+/// The reads of the last half minute that a worker could not serve.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct FailedReads {
+    pub failed: u64,
+    pub all: u64,
+    /// The cause of the last failure.
+    pub cause: String,
+}
+
+impl FailedReads {
+    pub fn new(failed: u64, all: u64, cause: &str) -> Self {
+        Self { failed, all, cause: super::checks::bounded(cause) }
+    }
 }
 
 /// A worker's status report on its copy of one scope.
@@ -214,6 +238,9 @@ pub struct RegionReport {
     pub stood_still: Millis,
     /// The total time that the node was suspended in the last 60 s.
     pub held_up: Millis,
+    /// The volume of the node's data folder.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub space: Option<DiskSpace>,
 }
 
 impl RegionReport {
@@ -262,6 +289,12 @@ pub struct RegionRecord {
     pub clock_wrong_at: Option<LogTime>,
     /// The region's current faults, each with the time since which it has been present in every report.
     pub troubles: BTreeMap<RegionFault, LogTime>,
+    /// The trend of each volume, by the name `node` or the worker's id.
+    #[serde(default)]
+    pub space: BTreeMap<String, SpaceTrend>,
+    /// The approved change of the region's node that the leader has yet to carry out.
+    #[serde(default)]
+    pub pending_node_change: Option<RuleId>,
 }
 
 /// A fault in a region, according to its own and the other regions' reports. [`crate::machine::diagnose`] defines when

@@ -121,6 +121,27 @@ impl RuleDiff {
         }
     }
 
+    /// Returns the change of the voters that this change permits.
+    pub fn member_change(&self) -> Option<MemberChange> {
+        match self {
+            Self::Members(change) => Some(change.clone()),
+            Self::Roster(RosterChange::Admit { node, .. }) => node.clone().map(MemberChange::Set),
+            _ => None,
+        }
+    }
+
+    /// Returns whether this change can wait for working hours, so that its request pages no one.
+    pub fn is_routine(&self) -> bool {
+        self.is_scheduled()
+            || matches!(
+                self,
+                Self::Drain { .. }
+                    | Self::Configuration { .. }
+                    | Self::Data(_)
+                    | Self::Roster(RosterChange::AddKey { .. })
+            )
+    }
+
     /// Returns whether this change replaces lost keys.
     pub fn is_recovery(&self) -> bool {
         matches!(self, Self::Roster(RosterChange::Recover { .. }))

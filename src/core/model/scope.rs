@@ -1,8 +1,10 @@
 //! Scopes, the units that leases cover, with their policies, phases and epochs.
 
+use crate::model::backup_state::ScopeBackups;
 use crate::model::notify::OnSilence;
 use crate::model::promotion::PromotionId;
 use crate::model::roster::moves::EndedStatement;
+use crate::model::rules::RuleId;
 use crate::model::session::SessionKey;
 use crate::types::name::Name;
 use crate::types::parse::ParseError;
@@ -389,6 +391,14 @@ pub struct Scope {
     pub pause: Option<Pause>,
     /// The latest times at which the assigned region was granted the lease again without approval, oldest first.
     pub regrants: Vec<LogTime>,
+    /// The recent times in which the assigned region's holder had let its lease expire, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lapses: Vec<Lapse>,
+    #[serde(default)]
+    pub backups: ScopeBackups,
+    /// The latest rule change that permits a destructive change of the scope's history.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_permit: Option<RuleId>,
     /// Set when the holder releases its lease, until the next grant.
     pub kept_until: Option<KeptUntil>,
     /// The last known end of the last holder's chain, from a committed report.
@@ -399,6 +409,13 @@ pub struct Scope {
     pub apart: BTreeMap<RegionName, u64>,
     /// Grows with each change of the workers' desired state for this scope. It is the `rev` of the scope's directives.
     pub rev: u64,
+}
+
+/// The time from a holder's last renewal until its scope was reserved again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lapse {
+    pub from: LogTime,
+    pub to: LogTime,
 }
 
 /// How long a released scope is kept for its holder's return, and does not count as lost.
@@ -456,6 +473,9 @@ impl Scope {
             moving: None,
             pause: None,
             regrants: Vec::new(),
+            lapses: Vec::new(),
+            backups: ScopeBackups::default(),
+            last_permit: None,
             kept_until: None,
             last_known: None,
             apart: BTreeMap::new(),

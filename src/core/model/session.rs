@@ -6,7 +6,7 @@ use crate::model::scope::ScopeId;
 use crate::types::name::Name;
 use crate::types::parse::ParseError;
 use crate::types::region::RegionName;
-use crate::types::time::LogTime;
+use crate::types::time::{LogTime, Stamp, Timing, WallTime};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -98,6 +98,8 @@ pub struct Session {
     pub renew_seq: u64,
     /// The time of the last committed renewal.
     pub renewed_at: LogTime,
+    #[serde(default)]
+    pub rhythm: Rhythm,
     /// Whether the session may not renew, because a newer boot of the same worker has opened a session, or because this
     /// record is of a refused duplicate.
     pub barred: bool,
@@ -108,7 +110,7 @@ pub struct Session {
 }
 
 impl Session {
-    pub(crate) fn opened(open: &OpenSession, now: LogTime) -> Self {
+    pub(crate) fn opened(open: &OpenSession, Stamp { log: now, wall }: Stamp) -> Self {
         Self {
             key: open.session.clone(),
             region: open.region.clone(),
@@ -116,11 +118,28 @@ impl Session {
             opened_at: now,
             renew_seq: 0,
             renewed_at: now,
+            rhythm: Rhythm { since: now, renewed: wall },
             barred: false,
             report: WorkerReport::default(),
             stalled: BTreeMap::new(),
         }
     }
+
+    /// Returns the time since which no renewal has been late, or `None` if the next one is. A session renews only after
+    /// the last response, so this shows that the cluster was responding.
+    pub(crate) fn on_time_since(&self, now: Stamp, timing: &Timing) -> Option<LogTime> {
+        // The log's time stands still without a leader.
+        let gap = now.log.since(self.renewed_at).0.max(now.wall.0.abs_diff(self.rhythm.renewed.0));
+        // A stall that costs another session its lease makes a gap of at least half a lease.
+        (gap <= timing.ttl.0 * 2 / 5).then_some(self.rhythm.since)
+    }
+}
+
+/// A session's current series of punctual renewals.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rhythm {
+    pub since: LogTime,
+    pub renewed: WallTime,
 }
 
 /// A holder that renews without making progress.

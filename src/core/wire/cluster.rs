@@ -153,6 +153,9 @@ pub struct NodeStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NodeSeen {
+    /// Whether the node has lost its disk, and asks to rejoin.
+    #[serde(default)]
+    pub is_wiped: bool,
     pub node: u64,
     pub region: RegionName,
     /// The node's response; absent if it was unreachable.

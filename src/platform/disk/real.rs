@@ -1,5 +1,6 @@
 //! [`Disk`] implementation backed by the host's file system.
 
+use cryptorun_core::model::disk_space::DiskSpace;
 use std::fs::{File, FileType, OpenOptions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
@@ -118,9 +119,10 @@ impl Disk for RealDisk {
         Ok(Box::new(file))
     }
 
-    fn free_bytes(&self, path: &Path) -> io::Result<u64> {
+    fn space(&self, path: &Path) -> io::Result<DiskSpace> {
         let found = rustix::fs::statvfs(self.resolve(path))?;
-        Ok(found.f_bavail.saturating_mul(found.f_frsize))
+        let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
+        Ok(DiskSpace { free: bytes(found.f_bavail), size: bytes(found.f_blocks) })
     }
 
     fn display_path(&self, path: &Path) -> PathBuf {

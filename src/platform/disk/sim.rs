@@ -4,6 +4,7 @@
 //! discards pending changes as specified by [`CrashSurvival`]. After that, old handles return only errors, so surviving
 //! tasks of the crashed process cannot touch the disk. [`SimDisk::restarted`] returns a handle for the next process.
 
+use cryptorun_core::model::disk_space::DiskSpace;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -63,6 +64,7 @@ struct State {
     locks: BTreeSet<PathBuf>,
     fault: Option<(u64, DiskFault)>,
     capacity: Option<u64>,
+    reported_space: Option<DiskSpace>,
     changes: u64,
     clock: Option<Arc<dyn Clock>>,
 }
@@ -130,6 +132,11 @@ impl SimDisk {
         let mut state = lock(&self.state);
         state.locks.clear();
         state.generation += 1;
+    }
+
+    /// Makes the disk report this space, as if other programs had filled it.
+    pub fn set_reported_space(&self, space: Option<DiskSpace>) {
+        lock(&self.state).reported_space = space;
     }
 
     /// Limits the total size of all files. Writes beyond the limit fail with `ENOSPC`.
@@ -491,10 +498,12 @@ impl Disk for SimDisk {
         Ok(Box::new(SimLock { disk: self.clone(), path: path.to_path_buf() }))
     }
 
-    fn free_bytes(&self, _path: &Path) -> io::Result<u64> {
+    fn space(&self, _path: &Path) -> io::Result<DiskSpace> {
         let state = self.live_state()?;
-        let used_bytes = state.used_bytes() as u64;
-        Ok(state.capacity.map_or(u64::MAX, |room| room.saturating_sub(used_bytes)))
+        let free = state.capacity.map(|size| size.saturating_sub(state.used_bytes() as u64));
+        let own =
+            DiskSpace { free: free.unwrap_or(u64::MAX), size: state.capacity.unwrap_or(u64::MAX) };
+        Ok(state.reported_space.unwrap_or(own))
     }
 
     fn display_path(&self, path: &Path) -> PathBuf {

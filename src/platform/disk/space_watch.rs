@@ -1,12 +1,32 @@
-//! Disk wrapper that records when any component last hit a "no space" error.
+//! Watches a disk's space: measures it, records the last "no space" error, and keeps a reserve for the host's node.
 
 use super::{Disk, DiskFile, DiskLock, FileInfo, OpenMode, is_full};
 use crate::clock::{BootTime, Clock};
 use crate::lock;
+use cryptorun_core::model::disk_space::DiskSpace;
 use cryptorun_core::types::time::WallTime;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
+
+const MEASURE_INTERVAL: std::time::Duration = std::time::Duration::from_secs(10);
+/// The reserve is a hundredth of the volume, and at most this. It holds several of a node's segments and snapshots.
+const RESERVE_BYTES_MAX: u64 = 512 << 20;
+
+/// Keeps `latest` at the space of a platform's disk. A report reads that, because the disk may hang.
+pub async fn measure_space(platform: &crate::Platform, latest: &Arc<Mutex<Option<DiskSpace>>>) {
+    loop {
+        let (disk, latest) = (Arc::clone(&platform.disk), Arc::clone(latest));
+        let measure = move || {
+            // Whole megabytes keep most reports unchanged.
+            let space =
+                disk.space(Path::new("")).map(|it| DiskSpace { free: it.free >> 20 << 20, ..it });
+            *lock(&latest) = space.ok();
+        };
+        _ = platform.spawn.blocking(Box::new(measure)).await;
+        tokio::time::sleep(MEASURE_INTERVAL).await;
+    }
+}
 
 /// The time of the last "no space" error on the disks that it watches. Clones share it.
 #[derive(Clone)]
@@ -20,9 +40,10 @@ impl SpaceWatch {
         Self { clock, last_full: Arc::default() }
     }
 
-    /// Wraps `disk` so that its "no space" errors are recorded.
+    /// Wraps `disk` so that its "no space" errors are recorded, and so that no log gets a new segment out of the reserve.
+    /// Without room in its logs, a worker stops writing altogether.
     pub fn watch(&self, disk: Arc<dyn Disk>) -> Arc<dyn Disk> {
-        Arc::new(Watched { inner: disk, watch: self.clone() })
+        Arc::new(Watched { inner: Arc::clone(&disk), disk, watch: self.clone() })
     }
 
     pub fn last_full(&self) -> Option<BootTime> {
@@ -39,6 +60,7 @@ impl SpaceWatch {
 
 struct Watched<T> {
     inner: T,
+    disk: Arc<dyn Disk>,
     watch: SpaceWatch,
 }
 
@@ -73,7 +95,7 @@ impl Disk for Watched<Arc<dyn Disk>> {
 
     fn open(&self, path: &Path, open: OpenMode) -> io::Result<Box<dyn DiskFile>> {
         let inner = self.watch.record_if_full(self.inner.open(path, open))?;
-        Ok(Box::new(Watched { inner, watch: self.watch.clone() }))
+        Ok(Box::new(Watched { inner, disk: Arc::clone(&self.disk), watch: self.watch.clone() }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -96,8 +118,8 @@ impl Disk for Watched<Arc<dyn Disk>> {
         self.watch.record_if_full(self.inner.lock(path))
     }
 
-    fn free_bytes(&self, path: &Path) -> io::Result<u64> {
-        self.inner.free_bytes(path)
+    fn space(&self, path: &Path) -> io::Result<DiskSpace> {
+        self.inner.space(path)
     }
 
     fn display_path(&self, path: &Path) -> PathBuf {
@@ -115,7 +137,16 @@ impl DiskFile for Watched<Box<dyn DiskFile>> {
     }
 
     fn fill_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.watch.record_if_full(self.inner.fill_at(bytes, offset))
+        let is_reserve = |it: DiskSpace| it.free < RESERVE_BYTES_MAX.min(it.size / 100);
+        let is_refused = self.disk.space(Path::new("")).is_ok_and(is_reserve)
+            && offset + bytes.len() as u64 > self.inner.len()?;
+        self.watch.record_if_full(match is_refused {
+            true => Err(io::Error::new(
+                io::ErrorKind::StorageFull,
+                "no space left beside the node's reserve",
+            )),
+            false => self.inner.fill_at(bytes, offset),
+        })
     }
 
     fn sync_data(&mut self) -> io::Result<()> {
@@ -124,5 +155,24 @@ impl DiskFile for Watched<Box<dyn DiskFile>> {
 
     fn len(&self) -> io::Result<u64> {
         self.inner.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::sim::SimDisk;
+
+    #[test]
+    fn log_does_not_grow_into_the_reserve() {
+        let disk = SimDisk::new();
+        let watch = SpaceWatch::new(crate::Platform::real("".into()).clock);
+        let mut file =
+            watch.watch(Arc::new(disk.clone())).open(Path::new("a.seg"), OpenMode::Create).unwrap();
+        for (free, fits) in [(600 << 20, true), (400 << 20, false)] {
+            disk.set_reported_space(Some(DiskSpace { free, size: 100 << 30 }));
+            assert_eq!(file.fill_at(&[0; 8], file.len().unwrap()).is_ok(), fits);
+            assert_eq!(watch.last_full().is_none(), fits);
+        }
     }
 }

@@ -26,14 +26,12 @@ pub fn readiness_lines(status: &Status) -> Vec<String> {
 
 fn describe_backup(scope: &ScopeStatus, now: WallTime) -> String {
     let best = scope.backups.iter().max_by_key(|(_, it)| (!it.needs_attention(now), it.at));
-    let Some((region, state @ BackupState { at: Some(at), verified_at, damaged_files })) = best
+    let Some((
+        region,
+        state @ BackupState { at: Some(at), verified_at, damaged_files, tried_at, .. },
+    )) = best
     else {
-        // The cluster knows a backup only from the reports of the worker that took it.
-        let silent = scope.regions.iter().filter(|(_, it)| it.reported.is_none());
-        return match silent.map(|(region, _)| region).collect::<Vec<_>>() {
-            silent if silent.is_empty() => "NONE".to_owned(),
-            silent => format!("NONE known; no report from {}, which may have one", list(silent)),
-        };
+        return "NONE".to_owned();
     };
     let ago = |at: &WallTime| format_age(now.since(*at));
     let verified = match (verified_at, damaged_files) {
@@ -42,7 +40,9 @@ fn describe_backup(scope: &ScopeStatus, now: WallTime) -> String {
         (Some(at), count) => format!("verified {} ago, DAMAGED files: {count}", ago(at)),
     };
     let overdue = if state.needs_attention(now) && *damaged_files == 0 { ", OVERDUE" } else { "" };
-    format!("taken {} ago in {region}{overdue}; {verified}", ago(at))
+    let tried =
+        tried_at.map(|it| format!("; restored on trial {} ago", ago(&it))).unwrap_or_default();
+    format!("taken {} ago in {region}{overdue}; {verified}{tried}", ago(at))
 }
 
 fn describe_drill(drill: &DrillStatus, now: WallTime) -> String {
@@ -66,12 +66,13 @@ mod tests {
         assert!(readiness_lines(&status).is_empty());
         let taken = |days| {
             let at = Some(status.at.wall - Millis::days(days));
-            BackupState { at, verified_at: at, damaged_files: 0 }
+            BackupState { at, verified_at: at, ..Default::default() }
         };
         let (fresh, old) = (taken(1), taken(90));
         let shared = status.scopes.iter_mut().filter(|it| it.residency.is_none());
         shared.for_each(|it| {
-            it.backups = [("us-east-1".into(), fresh), ("eu-west-1".into(), old)].into()
+            it.backups =
+                [("us-east-1".into(), fresh.clone()), ("eu-west-1".into(), old.clone())].into()
         });
         let lines = readiness_lines(&status);
         assert_eq!(lines[0], "backup of warm/eu: NONE");
@@ -83,17 +84,5 @@ mod tests {
         resident.backups = [("eu-west-1".into(), old)].into();
         let lines = readiness_lines(&status).join("\n");
         assert!(lines.contains("warm/eu: taken 90 days ago in eu-west-1, OVERDUE"), "{lines}");
-    }
-
-    #[test]
-    fn backup_of_a_lost_region_is_unknown() {
-        let mut status = fixtures::status();
-        let scope = status.scopes.iter_mut().find(|it| it.residency.is_none()).unwrap();
-        scope.backups = [("eu-west-1".into(), BackupState::default())].into();
-        scope.regions.get_mut("us-east-1").unwrap().reported = None;
-        let expected =
-            "backup of warm/global: NONE known; no report from us-east-1, which may have one";
-        let lines = readiness_lines(&status);
-        assert!(lines.iter().any(|it| it == expected), "{lines:?}");
     }
 }

@@ -7,6 +7,7 @@ use crate::terminal::TerminalInfo;
 use cryptorun_core::controller::incident::ActiveIncident;
 use cryptorun_core::machine::diagnose::{Class, Diagnosis};
 use cryptorun_core::model::application::{NOT_TRACKED, PROGRAM_CHECK};
+use cryptorun_core::model::diagnosis::IncidentCause;
 use cryptorun_core::model::scope::{Phase, SinkRole, Tier};
 use cryptorun_core::model::severity::Severity;
 use cryptorun_core::model::slo::{Level, Objective};
@@ -234,7 +235,12 @@ pub fn problems(status: &Status) -> Vec<String> {
     let serious = visible_diagnoses(status).filter(|found| found.severity != Severity::Info);
     let lines = serious.map(|found| diagnosis(found, status.at.wall, &TerminalInfo::default()));
     let undiagnosed = status.incidents.iter().filter(|it| it.symptoms.is_empty());
-    let pages = undiagnosed.filter(|it| it.severity == Severity::Page && it.confirmed);
+    let pages = undiagnosed.filter(|it| match it.cause {
+        IncidentCause::DiskFilling | IncidentCause::BackupAtRisk | IncidentCause::NoPager => {
+            it.severity != Severity::Info
+        }
+        _ => it.severity == Severity::Page && it.confirmed,
+    });
     let lines = lines.chain(pages.map(|it| format!("{}: {}", it.headline, it.effect)));
     lines.chain(join_phrases(missed_targets(status))).collect()
 }

@@ -239,7 +239,7 @@ fn apply_roster_change(roster: &mut Roster, change: &RosterChange, next: &Roster
             add(user, key);
             roster.add_tls_keys(user, tls.clone());
         }
-        RosterChange::Admit { workers, tls_keys } => {
+        RosterChange::Admit { workers, tls_keys, .. } => {
             roster.listed.iter_mut().for_each(|it| it.workers.extend(workers.clone()));
             tls_keys.iter().for_each(|(user, keys)| roster.add_tls_keys(user, keys.clone()));
         }

@@ -5,16 +5,19 @@ use crate::tiers::cold::import::BatchImportError;
 use crate::tiers::cold::replica::{Inventory, ReplicaError, ScanOptions, TableReplica};
 use axum::Json;
 use axum::extract::{Query, State};
+use cryptorun_archive::delta::version::DataFile;
 use cryptorun_client::session::control::Answer;
 use cryptorun_core::model::data_act::{DataAct, MARK_LOST, ROLL_BACK};
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{ColdTable, LostFile};
 use cryptorun_platform::net::Peer;
+use futures_util::TryFutureExt;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
 type ColdScope<'a> = (&'a ScopeHandle, &'a TableReplica);
+type VersionCounts = ApiResult<Json<BTreeMap<&'static str, u64>>>;
 type Tables = ApiResult<Json<Vec<ColdTable>>>;
 
 #[derive(Deserialize)]
@@ -29,7 +32,7 @@ pub(super) struct TablesQuery {
     table: Option<String>,
 }
 
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct LostQuery {
     scope: String,
@@ -37,7 +40,7 @@ pub(super) struct LostQuery {
     file: String,
 }
 
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RollBackQuery {
     scope: String,
@@ -48,28 +51,51 @@ pub(super) struct RollBackQuery {
 
 /// Marks a file as permanently lost at an administrator's request. The next table version omits the file.
 pub(super) async fn mark_lost(
-    ApiCall { api, peer }: ApiCall,
+    call: ApiCall,
     Query(q): Query<LostQuery>,
 ) -> ApiResult<Json<LostFile>> {
+    let result = mark_file_lost(call.clone(), q.clone()).await;
+    let (api, scope, what) =
+        (call.api.clone(), q.scope.clone(), format!("mark {} as lost", q.file));
+    let again = move || mark_file_lost(call.clone(), q.clone()).map_ok(drop);
+    api.defer_until_permitted(&result, (&scope, what), again);
+    result
+}
+
+async fn mark_file_lost(ApiCall { api, peer }: ApiCall, q: LostQuery) -> ApiResult<Json<LostFile>> {
     let (handle, replica) = writable_tables(&api, &q.scope)?;
     let scope = handle.sink.scope();
-    let (table, file) = replica.confirm_lost(&q.file).await.map_err(|reason| {
-        problem(409, "not_lost", format!("{} was not marked as lost: {reason}", q.file))
-    })?;
-    let (first, last) = (WallTime(file.first_us / 1000), WallTime(file.last_us / 1000));
-    let detail = format!("{table}/{}, {} rows from {first} to {last}", file.path(), file.rows);
-    audit(&api, &peer, scope, MARK_LOST, detail).await?;
-    replica.copier.pending_losses.add(&table, file.clone());
-    tracing::warn!(%scope, table, file = file.path(), rows = file.rows, by = %peer.id, "given up");
+    let times = |file: &DataFile| (WallTime(file.first_us / 1000), WallTime(file.last_us / 1000));
+    let (table, file) = match replica.marked_lost(&q.file).await? {
+        Some(marked) => marked,
+        None => {
+            let (table, file) = replica.confirm_lost(&q.file).await.map_err(|reason| {
+                problem(409, "not_lost", format!("{} was not marked as lost: {reason}", q.file))
+            })?;
+            let (first, last) = times(&file);
+            let detail =
+                format!("{table}/{}, {} rows from {first} to {last}", file.path(), file.rows);
+            audit(&api, &peer, scope, MARK_LOST, detail).await?;
+            replica.copier.pending_losses.add(&table, file.clone());
+            tracing::warn!(%scope, table, file = file.path(), rows = file.rows, by = %peer.id, "given up");
+            (table, file)
+        }
+    };
+    let (first, last) = times(&file);
     let (scope, rows) = (scope.clone(), file.rows);
     Ok(Json(LostFile { scope, table, file: file.path(), rows, first, last }))
 }
 
 /// Unpublishes the versions in the tables' Delta Lake logs that this worker's state lacks. They stay in a fork.
-pub(super) async fn roll_back(
-    ApiCall { api, peer }: ApiCall,
-    Query(q): Query<RollBackQuery>,
-) -> ApiResult<Json<BTreeMap<&'static str, u64>>> {
+pub(super) async fn roll_back(call: ApiCall, Query(q): Query<RollBackQuery>) -> VersionCounts {
+    let result = discard_versions(call.clone(), q.clone()).await;
+    let (api, scope) = (call.api.clone(), q.scope.clone());
+    let again = move || discard_versions(call.clone(), q.clone()).map_ok(drop);
+    api.defer_until_permitted(&result, (&scope, "roll back".to_owned()), again);
+    result
+}
+
+async fn discard_versions(ApiCall { api, peer }: ApiCall, q: RollBackQuery) -> VersionCounts {
     let (handle, replica) = tables_of(&api, &q.scope)?;
     let failed = |error: ReplicaError| problem(500, "store", error);
     let ahead = replica.versions_ahead().await.map_err(failed)?;

@@ -13,6 +13,10 @@ pub(super) type ApiResult<T> = Result<T, ErrorResponse>;
 /// An error response. It is boxed because it is rare and large.
 pub(super) struct ErrorResponse(pub(super) Box<Response>);
 
+/// Marks an error that another region would not have returned, with its cause.
+#[derive(Clone)]
+pub(super) struct WorkerFault(pub String);
+
 impl IntoResponse for ErrorResponse {
     fn into_response(self) -> Response {
         *self.0
@@ -49,7 +53,17 @@ pub(super) fn problem(status: u16, kind: &str, detail: impl Display) -> ErrorRes
 impl From<Problem> for ErrorResponse {
     fn from(body: Problem) -> Self {
         let code = StatusCode::from_u16(body.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        let is_own_fault = body.status == 500
+            || ["too_slow", "unreadable", "clock_in_quarantine"].contains(&body.name());
+        let fault = is_own_fault.then(|| WorkerFault(body.detail.clone()));
+        let needs_permit = body.permit.is_some();
         let mut response = (code, Json(body)).into_response();
+        if let Some(fault) = fault {
+            response.extensions_mut().insert(fault);
+        }
+        if needs_permit {
+            response.extensions_mut().insert(super::deferred::NeedsPermit);
+        }
         let kind = HeaderValue::from_static("application/problem+json");
         response.headers_mut().insert(header::CONTENT_TYPE, kind);
         Self(Box::new(response))

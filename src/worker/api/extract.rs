@@ -8,6 +8,7 @@ use cryptorun_platform::net::Peer;
 use serde::de::DeserializeOwned;
 
 /// The API's state and the authenticated client of a request.
+#[derive(Clone)]
 pub(super) struct ApiCall {
     pub api: WorkerApi,
     pub peer: Peer,

@@ -74,7 +74,7 @@ pub(super) struct FinishQuery {
     stopped: bool,
 }
 
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct StepQuery {
     scope: String,
@@ -201,8 +201,26 @@ pub(super) async fn finish(
 
 /// Runs one step of removing an import's rows.
 pub(super) async fn revert(
-    ApiCall { api, peer }: ApiCall,
+    call: ApiCall,
     Params(q): Params<StepQuery>,
+) -> ApiResult<Json<ImportProgress>> {
+    let result = revert_step(call.clone(), q.clone()).await;
+    let (api, scope) = (call.api.clone(), q.scope.clone());
+    let what = format!("revert {}", q.id.as_deref().unwrap_or_default());
+    api.defer_until_permitted(&result, (&scope, what), move || revert_all(call.clone(), q.clone()));
+    result
+}
+
+async fn revert_all(call: ApiCall, q: StepQuery) -> ApiResult<()> {
+    while !revert_step(call.clone(), q.clone()).await?.done {}
+    let rebuild = || Params(FinishQuery { scope: q.scope.clone(), id: None, stopped: false });
+    while !finish(call.clone(), rebuild()).await?.done {}
+    Ok(())
+}
+
+async fn revert_step(
+    ApiCall { api, peer }: ApiCall,
+    q: StepQuery,
 ) -> ApiResult<Json<ImportProgress>> {
     let ((handle, replica), id) =
         (writable_tables(&api, &q.scope)?, checked_id(q.id.unwrap_or_default())?);

@@ -3,6 +3,7 @@
 //! Authorization follows the same rules as on the nodes. A route without a tier serves several tiers, and its handler
 //! checks each scope.
 
+use super::errors::WorkerFault;
 use super::{
     ErrorResponse, WorkerApi, breaks, cold, data, feeds, fetches, forks, hot, imports, liquidity,
     problem, reads, stream, warm,
@@ -23,6 +24,10 @@ use std::time::Duration;
 
 /// The time limit of a request. It must exceed the time to compute the digest of the largest table.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The routes whose failures are an effect on users.
+const ROW_PATHS: [&str; 4] =
+    ["/v1/data/candles", "/v1/data/factors", "/v1/data/trades", "/v1/warm/candles"];
 
 pub(super) struct Route {
     pub method: Method,
@@ -112,8 +117,17 @@ async fn guard(
         return ErrorResponse::from(denied).into_response();
     }
     api.session.wait_for_time().await;
-    tokio::time::timeout(REQUEST_TIMEOUT, next.run(request)).await.unwrap_or_else(|_| {
-        let text = format!("no answer within {} s", REQUEST_TIMEOUT.as_secs());
-        problem(503, "too_slow", text).into_response()
-    })
+    let reads_rows = ROW_PATHS.contains(&request.uri().path());
+    let response =
+        tokio::time::timeout(REQUEST_TIMEOUT, next.run(request)).await.unwrap_or_else(|_| {
+            let text = format!("no answer within {} s", REQUEST_TIMEOUT.as_secs());
+            problem(503, "too_slow", text).into_response()
+        });
+    let fault = response.extensions().get::<WorkerFault>();
+    if reads_rows && (fault.is_some() || response.status().is_success()) {
+        api.read_pool
+            .health
+            .record(api.platform.clock.boot(), fault.map_or(Ok(()), |it| Err(&it.0)));
+    }
+    response
 }

@@ -29,6 +29,7 @@ use crate::scope::validation::{CheckResults, RowComparisons, ValidationSchedule}
 use crate::storage::event_log::{self, EventLog, EventLogSettings};
 use crate::storage::fenced_log::fence::Sink;
 use crate::storage::removed_scopes;
+use crate::tiers::cold::candle_archive::ArchivedCandles;
 use crate::tiers::cold::transfer::{FILES_STREAM_KIND, FileServer};
 use crate::tiers::context::{AssembledScope, TierContext, TierSettings};
 use crate::tiers::coverage::log_scrubber::EventLogScrubber;
@@ -49,6 +50,7 @@ use cryptorun_core::model::session::worker_name;
 use cryptorun_core::model::trade_comparison::ComparedTrades;
 use cryptorun_platform::Platform;
 use cryptorun_platform::disk::SpaceWatch;
+use cryptorun_platform::disk::space_watch::measure_space;
 use cryptorun_platform::metrics::Metrics;
 use cryptorun_platform::net::Peers;
 use std::collections::BTreeMap;
@@ -146,7 +148,10 @@ impl Worker {
         let histories = feeds.histories();
         let history: Arc<dyn TradeHistory> = Arc::new(VenueHistories(histories.clone()));
         let reports = feeds.connected_venues().map(|(id, it)| (id.to_string(), it.feed.clone()));
+        let read_pool = Arc::new(ReadPool::new(cores));
         let reporter = Arc::new(ReportSources {
+            latest_space: Arc::default(),
+            reads: Arc::clone(&read_pool.health),
             clock: Arc::clone(clock),
             spawn: Arc::clone(&platform.spawn),
             session: Arc::clone(&session),
@@ -237,7 +242,7 @@ impl Worker {
             hot,
             coverage,
             service_levels: Arc::default(),
-            read_pool: Arc::new(ReadPool::new(cores)),
+            read_pool,
             handles,
             metrics,
             lag_thresholds: (lag.active_active_lag, lag.active_passive_lag),
@@ -247,6 +252,10 @@ impl Worker {
         let reload_after = follower.watch_reload();
         jobs.push(job("assignment", |stop| async move {
             _ = stop.run_until_cancelled(follower.run()).await
+        }));
+        let (platform, latest) = (platform.clone(), Arc::clone(&reporter.latest_space));
+        jobs.push(job("space", |stop| async move {
+            _ = stop.run_until_cancelled(measure_space(&platform, &latest)).await
         }));
         crate::app::metrics::export(&shared);
         Ok(Self {
@@ -355,7 +364,16 @@ impl Scopes {
         let (AssembledScope { scope_job, validator, coverage, jobs }, rows) = match store {
             TierStore::Feed => (hot_scope::assemble(&context), ScopeData::None),
             TierStore::Candles(candles) => {
-                (warm::assemble(&context, candles)?, ScopeData::Candles(candles.clone()))
+                let archive = match opened.get(&ScopeId::new(Tier::Cold, context.id.group.as_str()))
+                {
+                    Some((_, TierStore::Tables(versions, _))) => Some(Arc::new(ArchivedCandles {
+                        warm: context.id.clone(),
+                        versions: versions.clone(),
+                        session: Arc::clone(context.session),
+                    }) as _),
+                    _ => None,
+                };
+                (warm::assemble(&context, candles, archive)?, ScopeData::Candles(candles.clone()))
             }
             TierStore::Tables(versions, folder) => {
                 let warm = match opened.get(&ScopeId::new(Tier::Warm, context.id.group.as_str())) {

@@ -17,8 +17,10 @@ mod readable;
 mod record;
 mod repository;
 mod restore;
+mod schedule;
 #[cfg(test)]
 mod tests;
+mod trial;
 mod verify;
 
 pub use catalog::{Catalog, CatalogEntry, DefaultBackup};
@@ -28,6 +30,7 @@ pub use extent::ScopeExtent;
 pub use manifest::{BackupOwner, Manifest};
 pub(crate) use record::{backup_states, export_backup_metrics};
 pub use restore::Restored;
+pub(crate) use schedule::BackupSchedule;
 pub use verify::DamagedFile;
 
 use crate::app::run::owner_tag;
@@ -56,7 +59,9 @@ pub type Progress<'a> = &'a mut dyn FnMut(&str);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupSettings {
     pub destination: Option<Destination>,
-    /// The number of backups to retain.
+    /// The region in which a destination folder's volume is declared to be.
+    pub folder_region: Option<RegionName>,
+    /// The number of latest backups to retain, besides the weekly and monthly ones.
     pub keep: usize,
 }
 
@@ -75,6 +80,8 @@ pub enum BackupAccess {
     Restore,
     /// Taking a backup, which also writes to the destination.
     Create,
+    /// Taking a backup that the cluster has ordered. Other commands wait for it instead of failing.
+    CreateScheduled,
 }
 
 /// One worker's backups.
@@ -82,7 +89,7 @@ pub struct Backups {
     data_folder: PathBuf,
     repository: Repository,
     owner: BackupOwner,
-    _lock: Option<Box<dyn DiskLock>>,
+    _locks: (Option<Box<dyn DiskLock>>, Option<fs::File>),
 }
 
 impl Destination {
@@ -113,10 +120,16 @@ impl Backups {
     ) -> io::Result<Self> {
         let (work, name) =
             (data.join(WORK_FOLDER), format!("{}.{}.{}", id.cluster, id.region, id.id));
-        let (mut lock, is_writer) = (None, access == BackupAccess::Create);
+        let is_writer = matches!(access, BackupAccess::Create | BackupAccess::CreateScheduled);
+        let mut locks = (None, None);
         if access != BackupAccess::Read {
             private::create_folder(&work).map_err(with_path(&work))?;
-            lock = Some(lock_file(&work.join("lock"), "another backup command is running")?);
+            let path = work.join("scheduled");
+            let turn = fs::File::create(&path)
+                .and_then(|it| it.lock().map(|()| it))
+                .map_err(with_path(&path))?;
+            let lock = lock_file(&work.join("lock"), "another backup command is running")?;
+            locks = (Some(lock), (access == BackupAccess::CreateScheduled).then_some(turn));
         }
         let repository = match destination {
             Destination::Folder(folder) => {
@@ -146,7 +159,7 @@ impl Backups {
                 Repository::new(bucket.open(Path::new(&name), writer)?, work.join("staged"))
             }
         };
-        Ok(Self { data_folder: data.to_owned(), repository, owner, _lock: lock })
+        Ok(Self { data_folder: data.to_owned(), repository, owner, _locks: locks })
     }
 
     /// Returns the folder or bucket address of these backups.

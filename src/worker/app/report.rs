@@ -2,6 +2,7 @@
 
 use crate::ingest::feed::FeedReport;
 use crate::ingest::session::Feed;
+use crate::query::read_health::ReadHealth;
 use crate::query::timelines::candles_overdue_after;
 use crate::replication::peers::Regions;
 use crate::storage::event_log::EventLog;
@@ -11,6 +12,7 @@ use crate::tiers::quality::overdue_after;
 use cryptorun_client::session::client::Reporter;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::model::backup_state::BackupState;
+use cryptorun_core::model::disk_space::DiskSpace;
 use cryptorun_core::model::fresh_pairs::FreshPairs;
 use cryptorun_core::model::report::{DiskState, FeedState, ScopeReport, WorkerReport};
 use cryptorun_core::model::scope::{ScopeId, Tier};
@@ -51,6 +53,8 @@ pub struct ReportSources {
     /// Whether a disk write probe is in progress.
     pub is_probing_disk: Arc<AtomicBool>,
     pub disk_space: SpaceWatch,
+    pub latest_space: Arc<Mutex<Option<DiskSpace>>>,
+    pub reads: Arc<ReadHealth>,
 }
 
 #[async_trait::async_trait]
@@ -78,6 +82,8 @@ impl Reporter for ReportSources {
             clock_within_ms: clock.within_ms,
             queue_bytes: queue.waiting_bytes,
             queue_syncs: queue.syncs,
+            space: *lock(&self.latest_space),
+            failed_reads: self.reads.failures(now),
             feeds: self.feed_states(now),
             arrived_ago: self.regions.time_since_arrival(),
             reach: self.regions.link_statuses(),
@@ -117,7 +123,7 @@ impl ReportSources {
                 report.fresh_pairs.extend(pairs);
             }
         }
-        report.backup = lock(&self.backups).get(handle.sink.scope()).copied();
+        report.backup = lock(&self.backups).get(handle.sink.scope()).cloned();
         report.is_excluded = handle.is_excluded();
         if let Some(validator) = &handle.validator {
             validator.extend_report(&mut report).await;

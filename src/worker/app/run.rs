@@ -5,8 +5,7 @@
 use crate::api::{self, WorkerApi};
 use crate::app::assembly::{Environment, Worker};
 use crate::app::assignment::{KnownAssignment, wait_for_reload};
-use crate::app::backup;
-use crate::app::report::ReportSources;
+use crate::app::backup::{self, BackupSchedule};
 use crate::app::settings::{WorkerSettings, read_worker};
 use crate::replication::access;
 use crate::scope::roster::identity::{TlsIdentity, refuse_unlisted_workers};
@@ -38,8 +37,6 @@ use tokio_util::sync::CancellationToken;
 
 /// The time allowed at shutdown for writing the last batches, releasing leases and sending the last responses.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often the record of the last backup is read.
-const BACKUP_STATE_INTERVAL: Duration = Duration::from_secs(3);
 /// How long shutdown waits for bucket requests before cancelling them, which leaves time to release the leases.
 const TABLE_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -128,13 +125,21 @@ pub async fn run(
     let health_port = PlainListener::bind(settings.listen.health, limits).await?;
 
     let (spawn, ports) = (&platform.spawn, CancellationToken::new());
-    let routes = WorkerApi::new(worker.shared.clone(), Arc::clone(&tls));
+    let mut routes = WorkerApi::new(worker.shared.clone(), Arc::clone(&tls));
+    routes.stopped = ports.clone();
     routes.keep_factors_ready(ports.clone());
     spawn.spawn("tls", Box::pin(tls.watch(ports.clone())));
     let refusals = ports.clone().run_until_cancelled_owned(join(revocations, admissions));
     spawn.spawn("refusals", Box::pin(async { _ = refusals.await }));
-    let backups = report_backups(settings.clone(), Arc::clone(&worker.reporter), platform.clone());
-    let backups = ports.clone().run_until_cancelled_owned(backups);
+    let destination = settings.backup.destination.as_ref();
+    let backups = BackupSchedule {
+        settings_file: file.clone(),
+        has_destination: destination
+            .is_some_and(|it| settings.may_schedule_backups_to(it, known.as_ref())),
+        settings: Arc::new(settings.clone()),
+        reporter: Arc::clone(&worker.reporter),
+    };
+    let backups = ports.clone().run_until_cancelled_owned(backups.run());
     spawn.spawn("backups", Box::pin(async { _ = backups.await }));
     let service = Arc::new(worker.data_service().with_shutdown(ports.clone()));
     let listeners = [
@@ -182,23 +187,6 @@ pub async fn run(
     }
     worker.close_tables();
     if shutdown.is_draining() { ended.and(Ok(WorkerStopReason::ShutdownRequested)) } else { ended }
-}
-
-/// Keeps the state of the last backup in the worker's reports. A report does not read it itself, because a disk may hang.
-async fn report_backups(
-    settings: WorkerSettings,
-    reporter: Arc<ReportSources>,
-    platform: Platform,
-) {
-    let settings = Arc::new(settings);
-    loop {
-        let settings = Arc::clone(&settings);
-        let states =
-            crate::run_blocking(&*platform.spawn, move || backup::backup_states(&settings));
-        let states = states.await.unwrap_or_default();
-        *cryptorun_platform::lock(&reporter.backups) = states;
-        tokio::time::sleep(BACKUP_STATE_INTERVAL).await;
-    }
 }
 
 fn environment(

@@ -1,5 +1,6 @@
 //! Opens the readers of candles and trades for a request, and runs them on a bounded number of blocking threads.
 
+use super::read_health::ReadHealth;
 use super::worker_state::WorkerState;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{Source, Trade};
@@ -44,6 +45,7 @@ pub struct ReadPool {
     /// Scans from memory do not wait behind bulk reads.
     scan_threads: Arc<Semaphore>,
     file_cache: Arc<FileCache>,
+    pub health: Arc<ReadHealth>,
 }
 
 #[cfg(feature = "test-util")]
@@ -58,7 +60,12 @@ impl ReadPool {
     /// Creates a pool that leaves half of the host's `cores` to ingestion.
     pub fn new(cores: usize) -> Self {
         let threads = || Arc::new(Semaphore::new((cores / 2).clamp(THREADS_MIN, THREADS_MAX)));
-        Self { threads: threads(), scan_threads: threads(), file_cache: Arc::default() }
+        Self {
+            threads: threads(),
+            scan_threads: threads(),
+            file_cache: Arc::default(),
+            health: Arc::default(),
+        }
     }
 }
 

@@ -220,7 +220,7 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
             return;
         }
         let others = directive.peers.iter().map(|peer| peer.region.clone()).collect();
-        let found = self.tier.forks().map(|forks| forks.gather(self.context, others, order.forks));
+        let found = self.tier.forks().map(|forks| forks.gather(self.context, others, order));
         let (sender, receiver) = oneshot::channel();
         let gather = Box::pin(async move {
             let _ = sender.send(OptionFuture::from(found).await.transpose());

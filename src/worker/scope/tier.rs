@@ -8,8 +8,7 @@ use crate::storage::event_log::LoggedEvent;
 use crate::storage::fenced_log::fence::SinkError;
 use crate::storage::fenced_log::proofs::Proofs;
 use async_trait::async_trait;
-use cryptorun_core::model::reconcile::Fates;
-use cryptorun_core::types::position::Hash;
+use cryptorun_core::model::reconcile::{Fates, Order};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
@@ -145,7 +144,7 @@ pub trait ForkMerger<F>: Send {
         &self,
         context: &ScopeContext,
         others: Vec<RegionName>,
-        reviewed_digest: Hash,
+        order: Order,
     ) -> BoxFuture<'static, Result<F, TierError>>;
 
     /// Merges the fork data that the chain lacks. The next [`TierWriter::drain`] returns the resulting rows.
@@ -177,3 +176,7 @@ pub async fn process_input(tier: &mut impl TierWriter, input: Input) -> Result<(
     let Some(reader) = tier.reader() else { return Ok(()) };
     reader.process(input).await
 }
+
+/// Why an automatic merge changes nothing.
+pub const UNCONFIRMED_FORK: &str =
+    "the forks have rows that the venue does not confirm, so a user must decide";

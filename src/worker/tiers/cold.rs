@@ -14,6 +14,7 @@
 
 mod assemble;
 pub mod bucket;
+pub mod candle_archive;
 pub mod checkpoints;
 pub mod closed;
 pub mod compaction;

@@ -134,7 +134,16 @@ impl Prover {
     /// The cutoff counts back from the earlier of cluster time and venue time, so one wrong clock cannot expire data
     /// early.
     pub fn retention_cutoff(&self) -> Option<WallTime> {
-        let retention = self.session.directive(self.sink.scope())?.retention?;
+        self.cutoff_after(self.session.directive(self.sink.scope())?.retention?)
+    }
+
+    /// Returns the cutoff of the retention `default`, if the scope is known to have none of its own.
+    pub fn default_cutoff(&self, default: Millis) -> Option<WallTime> {
+        self.session.directive(self.sink.scope()).filter(|it| it.retention.is_none())?;
+        self.cutoff_after(default)
+    }
+
+    fn cutoff_after(&self, retention: Millis) -> Option<WallTime> {
         let traded = self.proofs.sources().filter(|(_, it)| it.last_id.is_some());
         let proven = traded.map(|(_, it)| it.proven_to).max()?;
         Some(proven.min(self.session.cluster_time()) - retention)

@@ -13,6 +13,7 @@ pub mod feeder;
 pub mod followed_symbols;
 pub mod isolated_writer;
 pub mod reconcile;
+pub mod retention;
 pub mod store;
 pub mod validator;
 
@@ -30,6 +31,7 @@ use validator::CandleValidator;
 pub(crate) fn assemble(
     context: &TierContext<'_>,
     candles: &CandleStoreHandle,
+    archive: Option<Arc<dyn retention::CandleArchive>>,
 ) -> Result<AssembledScope, EventLogError> {
     let TierContext { settings, id, sources, .. } = *context;
     let (session, scope, region) =
@@ -38,7 +40,8 @@ pub(crate) fn assemble(
     let (refills, refilled) = mpsc::channel(REFILLS_MAX);
     let (consumer, history) = (context.log.consumer(&id.to_string())?, Arc::clone(context.history));
     let (prover, stored) = (context.prover(), candles.clone());
-    let feeder = Feeder::new(consumer, sources.clone(), prover, stored, history, refilled, clock);
+    let feeder = Feeder::new(consumer, sources.clone(), prover, stored, history, refilled, clock)
+        .with_archive(archive);
     let followed = Arc::new(FollowedSymbols::new(sources.clone()));
     let (store, interval) = (Arc::new(candles.clone()), settings.seal_every);
     Ok(AssembledScope {

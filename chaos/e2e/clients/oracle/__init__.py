@@ -78,7 +78,7 @@ def run_seed(schedule: list[Fault], options: Options) -> list[str]:
     """Returns the faults that this machine cannot inject."""
     launched, cpu = time.time(), time.process_time()
     pairs = PAIRS if any(it.name in REST_FAULTS for it in schedule) else len(SYMBOLS)
-    with demo(options.program, "--no-history", f"--pairs={pairs}") as world:
+    with demo(options.program, "--no-history", f"--pairs={pairs}", *["--app"] * options.is_outage) as world:
         world.set_notify_drivers({"pager": start_pager(world)})
         stage = Stage(world, launched)
         try:

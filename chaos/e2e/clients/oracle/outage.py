@@ -10,16 +10,17 @@ from random import Random
 
 from world import REGIONS, Demo, Failure, free_ports
 
+from . import neglect
 from .faults import Fault, cut, down, lasting, unreachable
 from .pages import WARNING_S, Pages
 from .stage import Stage
 
-SPAN = (0, 160)
+SPAN = (0, neglect.LASTS)
 REFUSED, USAGE = 3, 2
 
 
 def draw_outage(seed: int) -> list[Fault]:
-    """Draws a fault of the cluster, and in most seeds one of a venue or a link. Ten seeds in a row use every fault."""
+    """Draws a fault of the cluster, and in most seeds one of a venue or a link. 14 seeds in a row use every fault."""
     draw = Random(seed)
     region = draw.choice([REGIONS[0]] * 2 + REGIONS)
     others = [it for it in REGIONS if it != region]
@@ -36,6 +37,10 @@ def draw_outage(seed: int) -> list[Fault]:
         ("wrong-api-port", wrong_port(region, '^  - "')),
         ("link-cut", cut(region, None, "both", SPAN)),
         ("blocked-region", lasting(f"kraken in {region}", SPAN, "block", venue="kraken", status=503, region=region)),
+        ("flapping-worker", neglect.flapping_worker(draw, region)),
+        ("flapping-program", neglect.flapping_application(draw)),
+        ("unreadable", neglect.unreadable_history(region)),
+        ("filling-disk", neglect.filling_disk(region)),
     ]
     second = [
         ("outage", unreachable(["okx"], SPAN)),

@@ -57,6 +57,7 @@ class Pages:
         self.stage, self.pages_left, self.is_outage = stage, fault_count, is_outage
         self.clients = [Client(stage.world, it, 3) for it in REGIONS]
         self.open: dict[str, dict[str, Any]] = {}
+        self.summaries: list[str] = []
         self.justified_at, self.connected_at, self.troubled_at = 0.0, time.time(), time.time()
         # By region, for the busy pairs and for all pairs. A venue's quiet pairs can page, but need not.
         self.busy_proven_to, self.all_proven_to = (dict.fromkeys(REGIONS, time.time()) for _ in range(2))
@@ -72,6 +73,9 @@ class Pages:
                 self.fail("resolved too early", f"candles are {age:.0f} s old: {was_paged}")
             if age > PAGED_BY_S and not any(SCOPE in it or "no scope gets" in it for it in self.incidents()):
                 self.fail("no page", f"candles are {age:.0f} s old, and none names {SCOPE}: {self.open}")
+            for subject, since in list(self.stage.harmed.items()):
+                if time.time() - since > PAGED_BY_S and not any(subject in it for it in self.summaries):
+                    self.fail("no page", f"none has named {subject}: {self.summaries}")
             # A promotion that did not complete is closed by hand.
             if age > TARGET_S or any(it["class"] != "ended" for it in self.open.values()):
                 self.troubled_at = time.time()
@@ -92,7 +96,8 @@ class Pages:
         now = time.time()
         age, quiet_age = (now - min(it.values()) for it in (self.busy_proven_to, self.all_proven_to))
         has_no_trades = any(since + OUTAGE_MIN_S < now < until for _, since, until in self.stage.truth.unreachable)
-        if age > TARGET_S or quiet_age > STALE_S or now - self.connected_at > OUTAGE_MIN_S or has_no_trades:
+        is_old = age > TARGET_S or quiet_age > STALE_S
+        if is_old or now - self.connected_at > OUTAGE_MIN_S or has_no_trades or self.stage.harmed:
             self.justified_at = now
         return age
 
@@ -113,6 +118,7 @@ class Pages:
             self.open.pop(key, None)
         elif key not in self.open:
             self.open[key] = page
+            self.summaries.append(page["summary"])
             self.pages_left -= is_incident
             if is_incident and self.pages_left < 0:
                 self.fail("more pages than faults", page["summary"])

@@ -8,6 +8,8 @@ import struct
 import subprocess
 import threading
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -39,6 +41,14 @@ class Stage:
         # Regions with a damaged table, which an outside reader may misread until the scrub has repaired it.
         self.damaged: set[str] = set()
         self.damaged_versions: set[tuple[str, int]] = set()
+        # The regions and scopes that a page must name, however fresh the candles are, each with the start of its harm.
+        self.harmed: dict[str, float] = {}
+
+    @contextmanager
+    def harming(self, subject: str) -> Iterator[None]:
+        self.harmed[subject] = time.time()
+        yield
+        del self.harmed[subject]
 
     def sleep(self, seconds: float) -> None:
         self.stop.wait(seconds)
@@ -118,10 +128,10 @@ class Stage:
         written.write_text(f"{offset:+}\n")
         written.replace(self.world.folder / f"{name}.clock")
 
-    def mount_small_disk(self, region: str) -> None:
+    def mount_small_disk(self, region: str, free_bytes: int = DISK_BYTES_FREE) -> None:
         folder, disk = self.folder(region), self.world.folder / f"disk-{region}"
         disk.mkdir()
-        size = sum(it.stat().st_size for it in folder.rglob("*") if it.exists()) + DISK_BYTES_FREE
+        size = sum(it.stat().st_size for it in folder.rglob("*") if it.exists()) + free_bytes
         mount = ["mount", "-t", "tmpfs", "-o", f"size={size},mode=700", "tmpfs", str(disk)]
         if subprocess.run(mount, check=False, capture_output=True).returncode != 0:
             raise NotPossible("mounting a tmpfs needs root")

@@ -49,13 +49,15 @@ pub async fn run(world: &World) -> Result {
     for process in processes {
         world.start_process(&process).await?;
     }
-    book.follow(&["Procedure"]).await?;
+    book.follow(&["By hand"]).await?;
     let book = book.with("SCOPE", "warm/eu").with("HOME_REGION", "eu-west-1");
     book.follow(&["A scope without a restored copy"]).await?;
     if world.bucket.is_some() {
         book.follow(&["Tables that are newer than the backup"]).await?;
     }
-    book.follow(&["Verification"]).await?;
+    let resident = world.lab.config_file(&world.site("eu-west-1")?.worker_process_name());
+    let book = book.with_path("WORKER_CONFIG", resident);
+    book.follow(&["Back up a region", "Verification"]).await?;
     let compare = async || {
         let after = export_trades(world).await?;
         let refetched = without_times(&after);

@@ -1,7 +1,7 @@
-//! Wipes a node's disk, checks that the node cannot rejoin under its old id, and replaces it with a new node.
+//! Wipes a node's disk, checks that the node does not vote, and lets it rejoin.
 
 use super::{check_no_lease_moved, check_no_write_lost};
-use crate::runbook::{Runbook, spiffe_id};
+use crate::runbook::Runbook;
 use crate::verdict::{check_ok, ok_or_fail};
 use crate::world::World;
 use cryptorun_core::types::time::Millis;
@@ -29,19 +29,12 @@ async fn wipe_and_replace_node(world: &World) -> Result {
 
 /// Replaces the node of the region that the runbook names.
 pub async fn follow_runbook(world: &World) -> Result {
-    let site = world.site(WIPED_REGION)?;
-    let book = Runbook::new(world, NAME, RUNBOOK)
-        .with_path("AUTHORITY", "pki/authority")
-        .with("OLD", site.node)
-        .with("NEW", "4")
-        .with("RAFT", site.node_raft)
-        .with("API", site.node_api)
-        .with("NEW_ID", spiffe_id(&format!("node/{WIPED_REGION}/4")));
+    let book = Runbook::new(world, NAME, RUNBOOK);
     let replace = match world.options.signed_approvals {
-        true => "Replace the member",
+        true => "Let it rejoin",
         false => "Without signed approvals",
     };
-    book.follow(&["Procedure", replace, "Verification"]).await
+    book.follow(&["Empty a node's disk", replace, "Verification"]).await
 }
 
 /// Checks that a wiped node is rejected as a voter. Its vote could undo entries that it acknowledged before the wipe.

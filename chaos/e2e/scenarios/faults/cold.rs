@@ -195,7 +195,6 @@ pub async fn mark_file_lost(trial: &mut Trial<'_>) -> Result {
     let file = trial.damaged_file.display().to_string();
     let mark = ["cold", "mark-lost", &file, "--yes", "--reason", "no region has it"];
     trial.world.request_and_approve(&mark).await?;
-    trial.world.run_cli(&mark, &[0]).await?;
     expect_audited(trial, "mark_lost", "").await;
     Ok(())
 }

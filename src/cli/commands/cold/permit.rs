@@ -24,7 +24,7 @@ pub async fn request(
     let exit = rules::request_permit(asked, change, reason, context).await?;
     // The caller's signature was the last one for a request that another admin had made.
     Ok(exit.unwrap_or_else(|| {
-        context.screen.print_stderr("the change is approved; repeat this command to make it");
-        Exit::Pending
+        context.screen.print_stderr("the change is approved, and the worker is making it");
+        Exit::Done
     }))
 }

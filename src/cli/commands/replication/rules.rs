@@ -97,7 +97,7 @@ pub async fn request_permit(
         return Ok(None);
     }
     let exit = show_requested(&signed, &one_line(&what), context)?;
-    context.screen.print_stderr("after the approval, repeat this command within a day");
+    context.screen.print_stderr("the change is made once it is approved");
     Ok(Some(exit))
 }
 

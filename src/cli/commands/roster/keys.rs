@@ -7,13 +7,15 @@ use cryptorun_core::model::worker_key::WorkerKey;
 use cryptorun_core::wire::RosterStatus;
 use std::collections::BTreeSet;
 
-/// Returns the latest key of each worker process that has no listed key.
+/// Returns the latest key of each worker process that has no listed key. A process that fell silent before the listed
+/// one began is a host that was replaced.
 pub fn unlisted_workers(status: &RosterStatus) -> Vec<&WorkerKey> {
     let Some(listed) = status.current.as_ref().and_then(Roster::workers) else { return Vec::new() };
     let is_unlisted = |offer: &&WorkerKey| {
-        let mut own = status.worker_keys.iter().filter(|it| it.shares_process_with(offer));
-        own.clone().all(|it| listed.get(&it.worker) != Some(&it.key))
-            && own.next_back() == Some(offer)
+        let offers = status.worker_keys.iter().filter(|it| it.worker == offer.worker);
+        let in_force = offers.clone().find(|it| listed.get(&it.worker) == Some(&it.key));
+        in_force.is_none_or(|it| !it.shares_process_with(offer) && it.since.log <= offer.seen.log)
+            && offers.rev().find(|it| it.shares_process_with(offer)) == Some(offer)
     };
     status.worker_keys.iter().filter(is_unlisted).collect()
 }

@@ -92,13 +92,7 @@ pub async fn run(args: Set, context: &mut Context) -> CommandResult {
                 .or_else(|_| tls_key(name.trim(), fingerprint, keys::unsigned_tls_keys(&status)))?;
             tls_keys.entry(user).or_default().insert(key);
         }
-        let change =
-            match workers.first_key_value().filter(|_| workers.len() == 1 && tls_keys.is_empty()) {
-                Some((worker, key)) => {
-                    RosterChange::AddWorker { worker: worker.clone(), key: key.clone() }
-                }
-                None => RosterChange::Admit { workers, tls_keys },
-            };
+        let change = RosterChange::Admit { workers, tls_keys, node: None };
         return request_change(change, args.reason, context).await;
     }
     let was = roster.settings;
@@ -139,7 +133,7 @@ fn tls_key(
 }
 
 /// Returns the one key that was offered in a worker's name and is not listed.
-fn worker_key(
+pub(in crate::commands) fn worker_key(
     worker: &str,
     fingerprint: Option<&str>,
     status: &RosterStatus,

@@ -12,13 +12,13 @@ use crate::controller::region_failover;
 use crate::machine::diagnose::{self, Class};
 use crate::machine::notify::incidents::{Action, approval_action, failovers};
 use crate::machine::{Machine, drain_plan};
-use crate::model::config::market::VENUES;
 use crate::model::node_condition::NodeCondition;
 use crate::model::promotion::Kind;
 use crate::model::refusal::Refusal;
 use crate::model::report::ScopeReport;
 use crate::model::scope::{Mode, Scope, ScopeId, Tier};
 use crate::model::session::split_worker_name;
+use crate::model::subject::Subject;
 use crate::model::users::OperatorId;
 use crate::types::region::RegionName;
 use crate::types::text::comma_list;
@@ -74,7 +74,14 @@ pub(super) fn next_action(
             return quorum_action(machine, group, local);
         }
         Cause::UnlistedWorker(offer) => {
-            return match machine.admission_request(offer) {
+            let wiped = local.regions_with(machine, |it| it == NodeCondition::Wiped);
+            let of_host =
+                |it: &&RegionName| split_worker_name(&offer.worker).0 == Some(it.as_str());
+            let request = machine.admission_request(offer);
+            if let Some(region) = wiped.into_iter().find(of_host).filter(|_| request.is_none()) {
+                return rejoin(region);
+            }
+            return match request {
                 Some(rule) => run(
                     "compare the key with the one in that worker's log, then approve",
                     format!("replication approve {rule}"),
@@ -96,7 +103,7 @@ pub(super) fn next_action(
         Cause::SlowCommits => {
             return run("check these disks; moving a scope does not help", "cluster nodes");
         }
-        Cause::CertificatesDue(..) => return renew(),
+        Cause::Danger(ref danger) => return danger.action.clone(),
         Cause::RosterIncomplete => {
             return match machine.protection_request() {
                 Some(rule) => run(
@@ -139,9 +146,7 @@ pub(super) fn next_action(
         Cause::Node(_, NodeCondition::Restored) => {
             run("keep the other nodes running until this node has caught up", "cluster nodes")
         }
-        Cause::Node(_, NodeCondition::Wiped) => {
-            run("replace the node, with a new node id", "cluster replace --help")
-        }
+        Cause::Node(_, NodeCondition::Wiped) => rejoin(&group.subject),
         Cause::Node(..) => run("check the node's disk and log", "cluster nodes"),
         Cause::RegionSilent(_) => (CHECK_HOST.to_owned(), None),
         Cause::Diagnosed(found) if is_link(&found.class) && !group.effects.is_empty() => {
@@ -156,10 +161,11 @@ pub(super) fn next_action(
         Cause::Diagnosed(found) => repair(machine, &found.class),
         Cause::Unknown => investigate(machine, group),
     };
-    if let Some(action) = approval_action(machine, &group.subject, scopes) {
+    let subject = group.subject.key();
+    if let Some(action) = approval_action(machine, &subject, scopes) {
         return action;
     }
-    let mut moves = failovers(machine, &group.subject, scopes);
+    let mut moves = failovers(machine, &subject, scopes);
     if moves
         .any(|it| it.scope.tier != Tier::Hot && it.approvals_missing() == 0 && !it.is_past_grant())
     {
@@ -172,9 +178,16 @@ pub(super) fn renew() -> Action {
     run("renew the certificates, as in docs/runbooks/renew-certificates.md", "pki renew")
 }
 
+fn rejoin(region: impl std::fmt::Display) -> Action {
+    run(
+        "if you have replaced that host or its disk, let it rejoin",
+        format!("cluster replace --region {region}"),
+    )
+}
+
 const CHECK_HOST: &str = "check its host and network";
 
-fn run(text: impl ToString, arguments: impl std::fmt::Display) -> Action {
+pub(super) fn run(text: impl ToString, arguments: impl std::fmt::Display) -> Action {
     (text.to_string(), Some(format!("cryptorun {arguments}")))
 }
 
@@ -303,7 +316,7 @@ fn copy_action(machine: &Machine, id: &ScopeId, region: &RegionName) -> Action {
 
 /// Returns where to look for the unknown cause of a group's effects.
 fn investigate(machine: &Machine, group: &Group<'_>) -> Action {
-    if VENUES.contains(&group.subject.as_str()) {
+    if matches!(group.subject, Subject::Venue(_)) {
         return feeds_action();
     }
     let Some(effect) = group.main_effect() else { return run("check the service levels", "slo") };
@@ -313,6 +326,12 @@ fn investigate(machine: &Machine, group: &Group<'_>) -> Action {
             run("see its steps", format!("replication history {promotion}"))
         }
         EffectKind::CopyInDoubt(region) => copy_action(machine, id, region),
+        EffectKind::FailedReads(region) => run(
+            format!(
+                "send readers to another region, and check the disk and the worker's log in {region}"
+            ),
+            "data checks",
+        ),
         EffectKind::Withheld => repair(machine, &Class::ClockBad { region: assigned.clone() }),
         _ if id.is_application() => program_action(id, assigned),
         _ => {
@@ -341,7 +360,11 @@ fn or_move(machine: &Machine, (text, command): Action, stopped: &[&Scope]) -> Ac
     // The clauses after the first introduce the command that is replaced here.
     let repair = text.split("; ").next().unwrap_or_default();
     if let Some(command) = move_command(machine, &stopped) {
-        return (format!("{repair}, or let another region take over"), Some(command));
+        let next = match stopped.iter().all(|it| it.policy.members.len() == 1) {
+            true => "grant the lease there again",
+            false => "let another region take over",
+        };
+        return (format!("{repair}, or {next}"), Some(command));
     }
     let waits = stopped.iter().filter(|it| it.policy.members.len() > 1).filter_map(|scope| {
         let lost = diagnose::region_or_holder_lost(machine, scope).filter(|it| !it.confirmed)?;

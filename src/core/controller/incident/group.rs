@@ -2,15 +2,17 @@
 //!
 //! Invariant: every effect and every diagnosis belongs to exactly one group.
 
+use super::LocalView;
+use super::dangers::{Danger, dangers};
 use super::subject::Evidence;
-use super::{DIVERGENCE_SUBJECT, LocalView, RESTORE_SUBJECT, SLOW_COMMITS_SUBJECT};
 use crate::controller::effects::{Effect, EffectKind, measure};
 use crate::machine::Machine;
 use crate::machine::diagnose::{self, Class, Diagnosis};
 use crate::model::drill::{Drill, DrillReport};
+use crate::model::incident::IncidentRecord;
 use crate::model::node_condition::NodeCondition;
 use crate::model::scope::ScopeId;
-use crate::model::tls_key::SeenCertificate;
+use crate::model::subject::{ClusterPart, Subject};
 use crate::model::worker_key::WorkerKey;
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
@@ -37,12 +39,11 @@ pub(super) enum Cause<'a> {
     Unknown,
     /// An upgraded cluster lacks a protection that needs signatures.
     RosterIncomplete,
-    /// These certificates are due for renewal; the flag says whether one is urgent.
-    CertificatesDue(Vec<&'a SeenCertificate>, bool),
+    Danger(Danger),
 }
 
 pub(super) struct Group<'a> {
-    pub subject: String,
+    pub subject: Subject,
     pub region: Option<RegionName>,
     pub cause: Cause<'a>,
     /// The diagnoses that the cause explains, including the cause itself if it is a diagnosis.
@@ -59,7 +60,7 @@ pub(super) fn group_by_cause<'a>(
     let mut groups = Vec::new();
     let diverged = local.diverged_regions(machine);
     if !diverged.is_empty() {
-        groups.push(Group::new(DIVERGENCE_SUBJECT, None, Cause::Diverged));
+        groups.push(Group::new(ClusterPart::History, None, Cause::Diverged));
     }
     // The state of a node that has diverged or has no quorum says nothing about the cluster of today.
     let isolated = ungrouped.iter().find(|it| it.class == Class::IsolatedSelf);
@@ -72,10 +73,10 @@ pub(super) fn group_by_cause<'a>(
         return groups;
     }
     if machine.cluster().is_some() && machine.may_grant().is_err() {
-        groups.push(Group::new(RESTORE_SUBJECT, None, Cause::Restore).taking(&mut ungrouped));
+        groups.push(Group::new(ClusterPart::Restore, None, Cause::Restore).taking(&mut ungrouped));
     }
     if machine.lacks_protection() {
-        groups.push(Group::new("roster", None, Cause::RosterIncomplete));
+        groups.push(Group::new(ClusterPart::Roster, None, Cause::RosterIncomplete));
     }
     for region in machine.regions().keys() {
         if let Some(cause) = root_cause_in_region(machine, region, &ungrouped, local) {
@@ -84,7 +85,7 @@ pub(super) fn group_by_cause<'a>(
     }
     if local.are_commits_slow(machine) {
         groups.push(
-            Group::new(SLOW_COMMITS_SUBJECT, None, Cause::SlowCommits).taking(&mut ungrouped),
+            Group::new(ClusterPart::NodeDisks, None, Cause::SlowCommits).taking(&mut ungrouped),
         );
     }
     add_effects(machine, local, &mut groups, &ungrouped);
@@ -97,15 +98,12 @@ pub(super) fn group_by_cause<'a>(
     }
     for drill in machine.drills().values() {
         let failed = drill.failed.as_ref().map(|report| Cause::DrillFailed(drill, report));
-        groups.extend(failed.map(|cause| Group::new(drill.rule, None, cause)));
+        groups.extend(failed.map(|cause| Group::new(Subject::Drill(drill.rule), None, cause)));
     }
-    let due = machine.due_certificates(local.wall);
-    if !due.is_empty() {
-        let is_urgent = due.iter().any(|it| it.is_urgent(local.wall));
-        groups.push(Group::new("certificates", None, Cause::CertificatesDue(due, is_urgent)));
-    }
+    let dangers = dangers(machine, local.wall);
+    groups.extend(dangers.map(|it| Group::new(it.subject.clone(), None, Cause::Danger(it))));
     for offer in machine.unlisted_workers() {
-        let subject = format!("worker {}", offer.worker);
+        let subject = Subject::Worker(offer.worker.clone());
         if groups.iter().all(|it| it.subject != subject) {
             groups.push(Group::new(subject, None, Cause::UnlistedWorker(offer)));
         }
@@ -119,16 +117,15 @@ fn add_effects<'a>(
     groups: &mut Vec<Group<'a>>,
     ungrouped: &[&'a Diagnosis],
 ) {
-    let effects = measure(machine, local.wall, &local.timers);
+    let effects = measure(machine, local.wall, &local.tracker.windows);
     let evidence = Evidence { machine, local, effects: &effects, groups, ungrouped };
-    let subjects: Vec<String> = effects.iter().map(|it| evidence.subject_of(it)).collect();
+    let subjects: Vec<Subject> = effects.iter().map(|it| evidence.subject_of(it)).collect();
     for (effect, subject) in effects.into_iter().zip(subjects) {
         // Workers renew through any node, so the fault of one node explains no effect.
         match groups.iter_mut().find(|it| it.subject == subject && !it.cause.is_of_node()) {
             Some(group) => group.effects.push(effect),
             None => {
-                let region = machine.regions().get(subject.as_str()).map(|it| &it.name);
-                let group = Group::new(subject, region, Cause::Unknown);
+                let group = Group::new(subject.clone(), subject.region(), Cause::Unknown);
                 groups.push(Group { effects: vec![effect], ..group });
             }
         }
@@ -188,18 +185,17 @@ pub(super) fn scope_with_failed_writer(class: &Class) -> Option<&ScopeId> {
 
 /// Returns the affected object (a region, venue or scope) and the region of a diagnosis that was not caused by a fault
 /// of a region's host.
-fn subject_of(class: &Class) -> (String, Option<&RegionName>) {
+fn subject_of(class: &Class) -> (Subject, Option<&RegionName>) {
     let subject = match class {
-        Class::ProviderOutage { venue } => venue.clone(),
-        Class::PromotionOverdue { promotion, .. } => promotion.to_string(),
+        Class::ProviderOutage { venue } => Subject::Venue(venue.clone()),
+        Class::PromotionOverdue { promotion, .. } => Subject::Promotion(*promotion),
         Class::LinkCut { a, b, .. }
         | Class::Flapping { a, b }
-        | Class::OneWayLink { from: a, to: b } => {
-            format!("link {} {}", a.min(b), a.max(b))
-        }
-        other => {
-            scope_with_failed_writer(other).map_or_else(|| other.to_string(), ToString::to_string)
-        }
+        | Class::OneWayLink { from: a, to: b } => Subject::Link(a.min(b).clone(), a.max(b).clone()),
+        other => match scope_with_failed_writer(other) {
+            Some(scope) => Subject::Scope(scope.clone()),
+            None => Subject::Other(other.to_string()),
+        },
     };
     let region = match class {
         Class::ClockBad { region } => Some(region),
@@ -215,8 +211,8 @@ impl Cause<'_> {
 }
 
 impl<'a> Group<'a> {
-    fn new(subject: impl ToString, region: Option<&RegionName>, cause: Cause<'a>) -> Self {
-        let (subject, region) = (subject.to_string(), region.cloned());
+    fn new(subject: impl Into<Subject>, region: Option<&RegionName>, cause: Cause<'a>) -> Self {
+        let (subject, region) = (subject.into(), region.cloned());
         Self { subject, region, cause, symptoms: Vec::new(), effects: Vec::new() }
     }
 
@@ -224,6 +220,11 @@ impl<'a> Group<'a> {
     fn taking(mut self, ungrouped: &mut Vec<&'a Diagnosis>) -> Self {
         self.symptoms = ungrouped.extract_if(.., |it| self.explains(&it.class)).collect();
         self
+    }
+
+    /// Returns the subject's open incident.
+    pub fn record<'m>(&self, machine: &'m Machine) -> Option<&'m IncidentRecord> {
+        machine.open_incident(&self.subject.key())
     }
 
     /// Returns the class of the cause, if the cause is a diagnosis.
@@ -244,7 +245,7 @@ impl<'a> Group<'a> {
         // The readers of a region that is known to be lost need not wait for its copies to grow old.
         let is_lost = self.is_region_down()
             && matches!(self.cause, Cause::Diagnosed(found) if found.confirmed);
-        let is_known = is_lost || machine.open_incident(&self.subject).is_some();
+        let is_known = is_lost || self.record(machine).is_some();
         self.effects.iter().any(|it| it.is_past_limit || is_known)
     }
 
@@ -266,7 +267,7 @@ impl<'a> Group<'a> {
             Cause::Diverged
             | Cause::DrillFailed(..)
             | Cause::RosterIncomplete
-            | Cause::CertificatesDue(..)
+            | Cause::Danger(_)
             | Cause::UnlistedWorker(_)
             | Cause::Unknown => return false,
             Cause::NodeDown(_) | Cause::Node(..) => {
@@ -318,7 +319,7 @@ impl<'a> Group<'a> {
         match (class, &effect.kind) {
             (Class::ProviderOutage { venue }, EffectKind::NoTrades(of)) => venue == of,
             (Class::ProviderOutage { venue } | Class::ProviderDegradedLocal { venue, .. }, _) => {
-                *venue == self.subject
+                matches!(&self.subject, Subject::Venue(own) if own == venue)
             }
             (Class::PromotionOverdue { promotion, .. }, EffectKind::MoveOverdue(of)) => {
                 promotion == of
@@ -329,7 +330,16 @@ impl<'a> Group<'a> {
             }
             (_, EffectKind::NoWriter) => scope_with_failed_writer(class) == Some(&effect.scope.id),
             (_, EffectKind::OldCopy(region)) => {
-                is_here && is_link(class) && machine.sink_of(region, &effect.scope.id).is_some()
+                let end = |of| machine.sink_of(of, &effect.scope.id).map(|it| it.1.end.seq);
+                // A link is called unstable long after it has healed, so it explains only records that are missing.
+                let is_past = matches!(class, Class::Flapping { .. })
+                    && end(&effect.scope.assigned) <= end(region).map(|it| it + 1);
+                is_here && is_link(class) && end(region).is_some() && !is_past
+            }
+            (Class::ClockBad { .. } | Class::CheckFailed { .. }, EffectKind::FailedReads(_)) => {
+                is_here
+                    && !matches!(class, Class::CheckFailed { scope, region }
+                                                            if diagnose::is_only_late(machine, scope, region))
             }
             _ => false,
         }

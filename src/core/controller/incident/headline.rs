@@ -10,7 +10,7 @@ use crate::model::diagnosis::IncidentCause;
 use crate::model::job::JobRun;
 use crate::model::node_condition::NodeCondition;
 use crate::model::report::DiskState;
-use crate::model::tls_key::describe_expiry;
+use crate::model::scope::ScopeId;
 use crate::types::region::RegionName;
 use crate::types::text::{and_list, comma_list};
 use crate::types::time::Millis;
@@ -31,7 +31,7 @@ pub(super) fn headline(machine: &Machine, group: &Group<'_>, local: &LocalView) 
         Cause::RosterIncomplete if machine.roster().is_none() => {
             return "signed approvals are off since an upgrade".to_owned();
         }
-        Cause::CertificatesDue(ref due, _) => return describe_expiry(due, local.wall),
+        Cause::Danger(ref danger) => return danger.headline.clone(),
         Cause::RosterIncomplete if machine.listed_workers().is_some() => {
             return "the workers have keys of which the deployment's folder had copies".to_owned();
         }
@@ -83,6 +83,9 @@ pub(super) fn headline(machine: &Machine, group: &Group<'_>, local: &LocalView) 
             format!("a disk in {region} {state}")
         }
         Class::WorkerDown { region } => format!("the worker in {region} is down"),
+        Class::HolderLost { scope, region } if keeps_failing(machine, scope) => {
+            format!("the holder of {scope} in {region} keeps failing")
+        }
         Class::HolderLost { scope, region } if scope.is_application() => {
             format!("{scope} has lost its holder in {region}")
         }
@@ -136,6 +139,15 @@ pub(super) fn headline(machine: &Machine, group: &Group<'_>, local: &LocalView) 
     }
 }
 
+/// Returns whether a holder has failed too often to keep its scope, or to get it back.
+fn keeps_failing(machine: &Machine, id: &ScopeId) -> bool {
+    machine.scopes().get(id).is_some_and(|scope| {
+        let candidate = machine.sink_of(&scope.assigned, id);
+        machine.repeated_lapses(scope).is_some()
+            || candidate.is_some_and(|(session, _)| machine.is_regrant_refused(scope, session))
+    })
+}
+
 fn slow_disks(machine: &Machine, local: &LocalView) -> String {
     let hung = local.regions_with(machine, |it| it == NodeCondition::DiskHung);
     match local.regions_with_slow_disks(machine).as_slice() {
@@ -153,7 +165,7 @@ fn name_nodes(regions: &[&RegionName]) -> String {
 /// Describes what was observed, if no diagnosis explains it.
 fn without_cause(machine: &Machine, group: &Group<'_>) -> String {
     let subject = &group.subject;
-    let Some(Effect { scope, kind, .. }) = group.main_effect() else { return subject.clone() };
+    let Some(Effect { scope, kind, .. }) = group.main_effect() else { return subject.to_string() };
     let (id, holder) = (&scope.id, &scope.assigned);
     match kind {
         EffectKind::NoWriter if id.is_application() => {
@@ -167,6 +179,7 @@ fn without_cause(machine: &Machine, group: &Group<'_>) -> String {
         }
         EffectKind::StalePairs(venue) => format!("many pairs of {venue} have no fresh data"),
         EffectKind::CopyInDoubt(region) => format!("the copy of {id} in {region} fails a check"),
+        EffectKind::FailedReads(region) => format!("reads fail in {region}"),
         EffectKind::MoveOverdue(promotion) => format!("{promotion} of {id} is overdue"),
         EffectKind::JobFailed => {
             let outcome = machine.last_job_run(scope).map(JobRun::outcome);
@@ -176,10 +189,10 @@ fn without_cause(machine: &Machine, group: &Group<'_>) -> String {
             format!("{region} has stopped reporting the state of its copy of {id}")
         }
         EffectKind::OldCopy(region) => {
-            let recorded = machine.open_incident(subject).map(|it| &it.opening);
+            let recorded = group.record(machine).map(|it| &it.opening);
             match recorded.filter(|it| it.cause != IncidentCause::Unknown) {
                 Some(earlier) => format!("data has not caught up since \"{}\"", earlier.headline),
-                None if region.as_str() == subject => {
+                None if subject.region() == Some(region) => {
                     format!("data in {region} is old, and the cause is unknown")
                 }
                 None => format!("data from {subject} is old, and the cause is unknown"),

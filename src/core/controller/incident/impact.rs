@@ -4,8 +4,9 @@ use super::group::{Cause, Group, is_link};
 use crate::controller::effects::{Effect, EffectKind, best_pairs};
 use crate::machine::Machine;
 use crate::machine::decide::missing_data;
-use crate::machine::diagnose::Class;
+use crate::machine::diagnose::{Class, is_only_late};
 use crate::model::node_condition::NodeCondition;
+use crate::model::report::FailedReads;
 use crate::model::scope::{Scope, Tier};
 use crate::types::fact::optional;
 use crate::types::text::and_list;
@@ -29,8 +30,13 @@ pub(super) fn silent_venues<'a>(
 
 pub(super) fn describe(machine: &Machine, group: &Group<'_>, now: WallTime) -> String {
     let impact = Impact { machine, effects: &group.effects, now };
-    let parts =
-        [impact.stopped_writers(), impact.missing_market(), impact.old_copies(), impact.others()];
+    let parts = [
+        impact.stopped_writers(),
+        impact.missing_market(),
+        impact.old_copies(),
+        impact.failed_reads(),
+        impact.others(),
+    ];
     let parts = [parts.concat(), at_risk(machine, group), impact.outlook()].concat();
     if !parts.is_empty() {
         return parts.join("; ");
@@ -39,9 +45,7 @@ pub(super) fn describe(machine: &Machine, group: &Group<'_>, now: WallTime) -> S
         (Cause::Diverged, _) => {
             return "acknowledged changes may be missing from the cluster; nodes that differ do not vote together".to_owned();
         }
-        (Cause::CertificatesDue(..), _) => {
-            return "a process or user with an expired certificate cannot connect".to_owned();
-        }
+        (Cause::Danger(danger), _) => return danger.effect.to_owned(),
         (Cause::RosterIncomplete, _) => {
             return "one admin can act without a second user's signature".to_owned();
         }
@@ -197,11 +201,27 @@ impl<'a> Impact<'a> {
         sentences.collect()
     }
 
+    fn failed_reads(&self) -> Vec<String> {
+        let mut reports = BTreeMap::new();
+        for Effect { scope, kind, .. } in self.effects {
+            let EffectKind::FailedReads(region) = kind else { continue };
+            let session = self.machine.sink_of(region, &scope.id).map(|it| it.0);
+            reports.extend(session.and_then(|it| Some((region, it.report.failed_reads.as_ref()?))));
+        }
+        let describe = |(region, FailedReads { failed, all, cause }): (_, &FailedReads)| {
+            format!("{failed} of the last {all} reads in {region} failed: {cause}")
+        };
+        reports.into_iter().map(describe).collect()
+    }
+
     fn others(&self) -> Vec<String> {
         let describe = |Effect { scope, kind, .. }: &Effect<'_>| {
             let id = &scope.id;
             Some(match kind {
                 EffectKind::Withheld => format!("readers of {id} get no new candles"),
+                EffectKind::CopyInDoubt(region) if is_only_late(self.machine, id, region) => {
+                    format!("readers of {id} in {region} may lack recent rows")
+                }
                 EffectKind::CopyInDoubt(region) => {
                     format!(
                         "readers of {id} in {region} may get rows that differ from those in other regions"

@@ -2,17 +2,19 @@
 //!
 //! An effect belongs to the first stage on the data's way that has failed: a venue, the holder, or one copy.
 
+use super::LocalView;
 use super::group::{Cause, Group};
-use super::{LocalView, RESTORE_SUBJECT, SLOW_COMMITS_SUBJECT};
 use crate::controller::effects::{Effect, EffectKind, reported_copies};
 use crate::machine::Machine;
 use crate::machine::decide::newest_data_age;
 use crate::machine::diagnose::{Class, Diagnosis};
 use crate::model::config::market::VENUES;
+use crate::model::diagnosis::IncidentCause;
 use crate::model::incident::IncidentRecord;
 use crate::model::report::DiskState;
 use crate::model::scope::Scope;
 use crate::model::slo::Objective;
+use crate::model::subject::{ClusterPart, Subject};
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
 
@@ -32,31 +34,29 @@ pub(super) struct Evidence<'a> {
 }
 
 impl Evidence<'_> {
-    pub fn subject_of(&self, effect: &Effect<'_>) -> String {
+    pub fn subject_of(&self, effect: &Effect<'_>) -> Subject {
         let own = self.failed_stage(effect);
-        if self.machine.open_incident(&own).is_some() {
+        if self.machine.open_incident(&own.key()).is_some() {
             return own;
         }
-        let is_of_region = self.machine.regions().contains_key(own.as_str());
-        if (is_of_region || effect.kind == EffectKind::NoWriter)
+        if (own.region().is_some() || effect.kind == EffectKind::NoWriter)
             && self.local.are_commits_slow(self.machine)
             && self.worker_fault(&own).is_none()
         {
-            return SLOW_COMMITS_SUBJECT.to_owned();
+            return ClusterPart::NodeDisks.into();
         }
-        let earlier = self.machine.incidents().values().find(|it| self.is_aftermath(effect, it));
-        let earlier = earlier.filter(|_| !self.has_own_cause(&own));
-        earlier.map_or(own, |it| it.opening.subject.to_string())
+        let earlier = self.machine.open_incidents().find(|it| self.is_aftermath(effect, it));
+        earlier.filter(|_| !self.has_own_cause(&own, effect.scope)).map_or(own, |it| it.0)
     }
 
-    fn failed_stage(&self, effect: &Effect<'_>) -> String {
+    fn failed_stage(&self, effect: &Effect<'_>) -> Subject {
         let scope = effect.scope;
         match &effect.kind {
             EffectKind::NoWriter | EffectKind::Withheld => self.writer(scope),
             EffectKind::JobFailed if self.is_region_down(&scope.assigned) => self.writer(scope),
-            EffectKind::JobFailed => scope.id.to_string(),
-            EffectKind::MoveOverdue(promotion) => promotion.to_string(),
-            EffectKind::CopyInDoubt(region) => region.to_string(),
+            EffectKind::JobFailed => Subject::Scope(scope.id.clone()),
+            EffectKind::MoveOverdue(promotion) => Subject::Promotion(*promotion),
+            EffectKind::CopyInDoubt(region) | EffectKind::FailedReads(region) => region.into(),
             EffectKind::NoTrades(venue) => self.venue(venue),
             EffectKind::StalePairs(venue) if self.is_written(scope) => self.venue(venue),
             EffectKind::StalePairs(_) => self.writer(scope),
@@ -64,13 +64,13 @@ impl Evidence<'_> {
         }
     }
 
-    fn stage_before_copy(&self, scope: &Scope, region: &RegionName) -> String {
+    fn stage_before_copy(&self, scope: &Scope, region: &RegionName) -> Subject {
         let end = |of| self.machine.sink_of(of, &scope.id).map(|(_, report)| report.end.seq);
         let is_old = |of: &RegionName| {
             self.effects_on(scope).any(|it| matches!(it, EffectKind::OldCopy(old) if old == of))
         };
         if end(region).is_none() {
-            return region.to_string();
+            return region.into();
         }
         if !self.is_written(scope) {
             return self.writer(scope);
@@ -93,8 +93,8 @@ impl Evidence<'_> {
         let to_holder = Class::OneWayLink { from: region.clone(), to: scope.assigned.clone() };
         let is_unreachable = self.ungrouped.iter().any(|it| it.class == to_holder);
         match (replicas.len() > 1 || is_unreachable) && replicas.into_iter().all(is_old) {
-            true => scope.assigned.to_string(),
-            false => region.to_string(),
+            true => (&scope.assigned).into(),
+            false => region.into(),
         }
     }
 
@@ -113,18 +113,18 @@ impl Evidence<'_> {
             && self.effects_on(scope).all(|it| *it != EffectKind::NoWriter)
     }
 
-    fn writer(&self, scope: &Scope) -> String {
+    fn writer(&self, scope: &Scope) -> Subject {
         if self.machine.may_grant().is_err() {
-            return RESTORE_SUBJECT.to_owned();
+            return ClusterPart::Restore.into();
         }
         match scope.id.is_application() && !self.is_region_down(&scope.assigned) {
-            true => scope.id.to_string(),
-            false => scope.assigned.to_string(),
+            true => Subject::Scope(scope.id.clone()),
+            false => (&scope.assigned).into(),
         }
     }
 
     /// Returns the venue that stands for all that fell silent together with this one.
-    fn venue(&self, venue: &str) -> String {
+    fn venue(&self, venue: &str) -> Subject {
         let silence = |venue: &str| {
             let mut all = self.effects.iter();
             all.find(|it| matches!(&it.kind, EffectKind::NoTrades(of) if of == venue))
@@ -139,35 +139,45 @@ impl Evidence<'_> {
         };
         let first = VENUES.into_iter().find(|it| is_together(paged(it)));
         let first = first.or_else(|| VENUES.into_iter().find(|it| is_together(silence(it))));
-        first.unwrap_or(venue).to_owned()
+        Subject::Venue(first.unwrap_or(venue).to_owned())
     }
 
-    fn worker_fault(&self, subject: &str) -> Option<&Group<'_>> {
-        self.groups.iter().find(|it| it.subject == subject && !it.cause.is_of_node())
+    fn worker_fault(&self, subject: &Subject) -> Option<&Group<'_>> {
+        self.groups.iter().find(|it| it.subject == *subject && !it.cause.is_of_node())
     }
 
     fn is_region_down(&self, region: &RegionName) -> bool {
-        self.worker_fault(region.as_str()).is_some_and(Group::is_region_down)
+        self.worker_fault(&region.into()).is_some_and(Group::is_region_down)
     }
 
     /// Returns whether an effect can be what an open incident has left behind, such as a backlog.
-    fn is_aftermath(&self, effect: &Effect<'_>, record: &IncidentRecord) -> bool {
-        let subject = record.opening.subject.as_str();
+    fn is_aftermath(
+        &self,
+        effect: &Effect<'_>,
+        (subject, record): &(Subject, &IncidentRecord),
+    ) -> bool {
+        let is_of_assigned = subject.region() == Some(&effect.scope.assigned);
         let can_follow = match &effect.kind {
-            EffectKind::NoTrades(_) | EffectKind::MoveOverdue(_) => false,
-            _ if [SLOW_COMMITS_SUBJECT, RESTORE_SUBJECT].contains(&subject) => true,
+            EffectKind::NoTrades(_) | EffectKind::MoveOverdue(_) | EffectKind::FailedReads(_) => {
+                false
+            }
+            _ if matches!(
+                subject,
+                Subject::Cluster(ClusterPart::NodeDisks | ClusterPart::Restore)
+            ) =>
+            {
+                true
+            }
             EffectKind::OldCopy(region) => self.machine.sink_of(region, &effect.scope.id).is_some(),
             EffectKind::StalePairs(_) | EffectKind::CopyInDoubt(_) | EffectKind::JobFailed => true,
-            EffectKind::NoWriter => {
-                effect.scope.id.is_application() && effect.scope.assigned.as_str() == subject
-            }
+            EffectKind::NoWriter => effect.scope.id.is_application() && is_of_assigned,
             EffectKind::Withheld => false,
         };
         // The holder's fault may have affected this scope only long after the page.
-        let is_of_holder = effect.scope.assigned.as_str() == subject
-            && record.opening.scopes.contains(&effect.scope.id);
+        let is_of_holder = is_of_assigned && record.opening.scopes.contains(&effect.scope.id);
         can_follow
-            && record.ended.is_none()
+            // Failed reads delay no data.
+            && record.opening.cause != IncidentCause::ReadsFail
             && record.opening.scopes.iter().any(|it| it.group == effect.scope.id.group)
             && (is_of_holder
                 || self.local.wall - effect.lasting <= record.opened.wall + AFTERMATH_BEGINS_WITHIN)
@@ -175,14 +185,16 @@ impl Evidence<'_> {
 
     /// Returns whether a subject has a confirmed fault that is no part of an open incident. A link belongs to the
     /// incident at its other end, because the links of a region that has just returned look cut until the next probe.
-    fn has_own_cause(&self, subject: &str) -> bool {
-        let region = RegionName::from(subject);
+    /// It explains nothing while the holder's own copy is old.
+    fn has_own_cause(&self, subject: &Subject, scope: &Scope) -> bool {
+        let at_holder = EffectKind::OldCopy(scope.assigned.clone());
         let regions = self.machine.regions().keys();
         let paged = regions.filter(|it| self.machine.open_incident(it.as_str()).is_some());
         let is_cut = |it: &&Diagnosis| {
             matches!(it.class, Class::LinkCut { .. } | Class::OneWayLink { .. })
                 && it.confirmed
-                && it.class.concerns(&region)
+                && self.effects_on(scope).all(|it| *it != at_holder)
+                && subject.region().is_some_and(|region| it.class.concerns(region))
                 && !paged.clone().any(|end| it.class.concerns(end))
         };
         let is_confirmed =

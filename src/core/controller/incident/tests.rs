@@ -1,15 +1,18 @@
 use crate::machine::diagnose::diagnose;
 use crate::machine::notify::due::due_deliveries;
 use crate::machine::tests::world::{EAST, EU, WEST, World, webhook_driver};
+use crate::model::backup_state::BackupState;
 use crate::model::checks::{Check, CheckResult};
 use crate::model::command::{Command, SetLink};
+use crate::model::disk_space::{DiskSpace, SpaceTrend};
 use crate::model::fresh_pairs::FreshPairs;
 use crate::model::notify::{EscalationLevel, Notice, Notify, Way};
-use crate::model::report::{DiskState, FeedState, RegionReport, WorkerReport};
+use crate::model::report::{DiskState, FailedReads, FeedState, RegionReport, WorkerReport};
 use crate::model::scope::Mode;
 use crate::model::users::Actor;
 use crate::types::link_stats::Path;
 use crate::types::region::Link;
+use crate::types::time::LogTime;
 
 use super::*;
 
@@ -23,8 +26,8 @@ fn world() -> World {
 }
 
 fn local_view(world: &World) -> LocalView {
-    let timers = world.effect_timers.clone();
-    LocalView { region: WEST.into(), wall: world.wall(), conditions: BTreeMap::new(), timers }
+    let tracker = world.incident_tracker.clone();
+    LocalView { region: WEST.into(), wall: world.wall(), conditions: BTreeMap::new(), tracker }
 }
 
 fn checked_incidents(world: &World) -> Vec<ActiveIncident> {
@@ -39,25 +42,26 @@ fn checked_incidents(world: &World) -> Vec<ActiveIncident> {
 
 fn pass_second(world: &mut World) {
     world.advance(Millis::secs(1));
-    world.effect_timers =
-        world.effect_timers.advanced(&world.machine, world.wall(), Millis::secs(1));
+    world.incident_tracker = local_view(world).observed(&world.machine, Millis::secs(1));
+}
+
+fn assessment(world: &World) -> Assessment {
+    assess(&world.machine, &diagnose(&world.machine), &local_view(world))
 }
 
 /// Acts as the leader for some seconds. Returns the incidents of each second, and the notices that were sent.
 fn run_as_leader(world: &mut World, seconds: u64) -> (Vec<Vec<ActiveIncident>>, Vec<Notice>) {
-    let (mut all, mut sent, mut recoveries) = (Vec::new(), Vec::new(), Recoveries::default());
-    for second in 0..seconds {
+    let (mut all, mut sent) = (Vec::new(), Vec::new());
+    for _ in 0..seconds {
         pass_second(world);
         let found = checked_incidents(world);
-        let mut commands = open_incident_commands(&world.machine, &found);
+        let mut commands = assessment(world).commands;
         let is_connected = world.machine.regions()[EAST].link == Link::Connected;
         if is_connected && found.iter().any(|it| it.cause.as_str() == "region_lost" && it.confirmed)
         {
             let link = Link::Isolated { since: world.now };
             commands.push(Command::SetLink(SetLink { region: EAST.into(), link }));
         }
-        let gone = ended_incidents(&world.machine, &diagnose(&world.machine), &local_view(world));
-        commands.extend(recoveries.close_commands(gone, Millis::secs(second)));
         for command in commands {
             world.propose(Actor::Controller, command).answer.unwrap();
         }
@@ -171,7 +175,7 @@ fn slow_commits_page_once_candles_stop_even_if_log_time_stands_still() {
     let mut local = LocalView { conditions, ..local_view(&world) };
     for second in 1..=100 {
         local.wall = local.wall + Millis::secs(1);
-        local.timers = local.timers.advanced(&world.machine, local.wall, Millis::secs(1));
+        local.tracker = local.observed(&world.machine, Millis::secs(1));
         let found = incidents(&world.machine, &diagnose(&world.machine), &local);
         let [only] = &found[..] else { panic!("{found:?}") };
         let pages = only.severity == Severity::Page && only.confirmed;
@@ -220,7 +224,7 @@ fn every_outage_pages_without_any_diagnosis() {
         fault(&mut world);
         (0..90).for_each(|_| pass_second(&mut world));
         let found = incidents(&world.machine, &[], &local_view(&world));
-        assert_eq!(open_incident_commands(&world.machine, &found).len(), 1, "{found:#?}");
+        assert_eq!(assessment(&world).commands.len(), 1, "{found:#?}");
         assert!(found[0].effect.contains(effect), "{found:#?}");
     }
 }
@@ -304,10 +308,8 @@ fn page_about_a_region_ends_only_when_its_candles_are_newer_than_the_page() {
     world.advance(Millis::secs(100));
     world.worker_report_overrides.insert(WEST.into(), old_data);
     assert_eq!(run_as_leader(&mut world, 40).1.len(), 1);
-    let is_page_held = |world: &World| {
-        !recovering_incidents(&world.machine, &diagnose(&world.machine), &local_view(world))
-            .is_empty()
-    };
+    let is_page_held =
+        |world: &World| assessment(world).phases.values().any(|it| *it != Phase::Paged);
     assert!(!is_page_held(&world));
     world.worker_report_overrides.insert(WEST.into(), |report| {
         report.scopes.values_mut().for_each(|it| it.watermark = it.watermark - Millis::secs(45));
@@ -392,4 +394,193 @@ fn each_page_of_a_long_outage_has_a_new_key_and_all_are_resolved() {
     paged.sort_unstable();
     assert_eq!(paged, ["P-1/expiring", "P-2", EAST, "us-east-1/still_isolated"]);
     assert!(open.is_empty(), "{open:?}");
+}
+
+fn failing_reads(report: &mut WorkerReport) {
+    report.failed_reads = Some(FailedReads::new(9, 10, "bad sector"));
+}
+
+fn pages(sent: &[Notice]) -> Vec<&str> {
+    sent.iter().filter(|it| it.urgent).map(|it| it.summary.as_str()).collect()
+}
+
+#[test]
+fn failing_reads_of_any_period_page_once_and_a_short_burst_does_not() {
+    for (on, off, expected) in [(40, 200, 0), (200, 0, 1), (30, 30, 1), (4, 4, 1), (40, 4, 1)] {
+        let (mut world, mut sent) = (world(), Vec::new());
+        for _ in 0..240_u64.div_ceil(on + off) {
+            world.worker_report_overrides.insert(WEST.into(), failing_reads);
+            sent.extend(run_as_leader(&mut world, on).1);
+            world.worker_report_overrides.clear();
+            sent.extend(run_as_leader(&mut world, off).1);
+        }
+        sent.extend(run_as_leader(&mut world, 60).1);
+        assert_eq!(pages(&sent).len(), expected, "{on} {off}: {sent:#?}");
+        assert!(
+            pages(&sent)
+                .iter()
+                .all(|it| it.starts_with("reads fail in us-west-2: 9 of the last 10"))
+        );
+        assert_eq!(world.machine.open_incidents().count(), 0);
+    }
+}
+
+fn space(free_gib: u64) -> DiskSpace {
+    DiskSpace { free: free_gib << 30, size: 100 << 30 }
+}
+
+#[test]
+fn nearly_full_disks_page_once_until_they_have_space() {
+    let mut world = world();
+    for region in [EAST, WEST] {
+        world.report_overrides.insert(region.into(), |it| it.space = Some(space(2)));
+    }
+    assert!(run_as_leader(&mut world, 50).1.is_empty());
+    let sent = run_as_leader(&mut world, 60).1;
+    assert!(
+        matches!(pages(&sent)[..], [page] if page.contains("us-east-1 is 98 % full; a disk in us-west-2")),
+        "{sent:?}"
+    );
+    for region in [EAST, WEST] {
+        world.report_overrides.insert(region.into(), |it| it.space = Some(space(50)));
+    }
+    assert!(run_as_leader(&mut world, 30).1.iter().any(|it| it.resolves));
+}
+
+/// The bytes that a host with 800 pairs uses after some hours, by the figures in `docs/sizing.md`.
+fn used_after(hours: u64, trades_per_day: u64) -> u64 {
+    let growing = |per_day: u64, days_max: u64| per_day * hours.min(days_max * 24) / 24;
+    let system_and_queue = (2 << 30) + growing(trades_per_day * 200, 1);
+    let warm = growing(800 * 300_000, 30) + growing(700_000_000, 7);
+    let cold_per_day = trades_per_day * 15 + 800 * 1440 * 50;
+    let cold = growing(cold_per_day, 366) + growing(2 * cold_per_day, 30);
+    let compaction = if hours % 24 == 1 { cold_per_day } else { 0 };
+    system_and_queue + warm + cold + compaction + growing((4 << 30) / 30, 30)
+}
+
+#[test]
+fn year_fits_the_advised_disk_and_a_fifth_of_it_pages_a_week_ahead() {
+    for trades_per_day in [300_000, 1_000_000, 5_000_000] {
+        let outcome = |size: u64| {
+            let (mut trend, mut paged_at) = (SpaceTrend::default(), None);
+            for hour in 0..366 * 24 {
+                let Some(free) = size.checked_sub(used_after(hour, trades_per_day)) else {
+                    return (paged_at, Some(hour));
+                };
+                trend.record(DiskSpace { free, size }, LogTime(hour * 3_600_000));
+                let is_urgent = trend.warning(paged_at.is_some()).is_some_and(|it| it.is_urgent);
+                paged_at = is_urgent.then(|| paged_at.unwrap_or(hour));
+            }
+            (paged_at, None)
+        };
+        assert_eq!(outcome(100 << 30), (None, None), "{trades_per_day}");
+        let (paged_at, full_at) = outcome(20 << 30);
+        assert!(
+            paged_at.unwrap() + 7 * 24 <= full_at.unwrap(),
+            "{trades_per_day}: {paged_at:?} {full_at:?}"
+        );
+    }
+}
+
+#[test]
+fn one_large_import_does_not_move_the_forecast() {
+    let mut trend = SpaceTrend::default();
+    for hour in 0..24 * 5 {
+        trend.record(space(if hour < 3 { 90 } else { 30 }), LogTime(hour * 3_600_000));
+        assert_eq!(trend.warning(false), None, "{hour}");
+    }
+}
+
+fn set_backup(report: &mut WorkerReport, age: Option<Millis>, failure: Option<&str>) {
+    for it in report.scopes.values_mut() {
+        let (at, failure) = (
+            age.map(|age| WallTime(it.watermark.0 / 3_600_000 * 3_600_000) - age),
+            failure.map(Into::into),
+        );
+        it.backup = Some(BackupState { at, failure, has_destination: true, ..Default::default() });
+    }
+}
+
+#[test]
+fn due_backup_is_ordered_from_the_holder_then_from_another_copy_and_pages_if_none_can_take_it() {
+    let mut world = world();
+    type Override = fn(&mut WorkerReport);
+    let mut step = |overrides: &[(&str, Override)]| {
+        world.worker_report_overrides.extend(overrides.iter().map(|(at, it)| ((*at).into(), *it)));
+        let (found, sent) = run_as_leader(&mut world, 15);
+        let severity = found.last().unwrap().first().map(|it| it.severity);
+        (
+            world.scope().backups.ordered_from.as_ref().map(ToString::to_string),
+            severity,
+            pages(&sent).len(),
+        )
+    };
+    let old: fn(&mut WorkerReport) = |it| set_backup(it, Some(Millis::days(20)), None);
+    let failed: fn(&mut WorkerReport) =
+        |it| set_backup(it, Some(Millis::days(20)), Some("not mounted"));
+    let fresh: fn(&mut WorkerReport) = |it| set_backup(it, Some(Millis::ZERO), None);
+    assert_eq!(step(&[(EAST, old), (WEST, old)]), (Some(EAST.into()), None, 0));
+    assert_eq!(step(&[(EAST, failed)]), (Some(WEST.into()), Some(Severity::Ticket), 0));
+    assert_eq!(step(&[(WEST, failed)]), (Some(WEST.into()), Some(Severity::Page), 1));
+    assert_eq!(step(&[(EAST, old), (WEST, fresh)]), (None, None, 0));
+}
+
+#[test]
+fn three_hosts_without_a_backup_or_a_pager_have_something_to_do() {
+    let mut world = World::running(Mode::Approve);
+    assert!(checked_incidents(&world).is_empty());
+    for (name, region) in &mut world.machine.cluster.as_mut().unwrap().config.regions {
+        region.api = format!("{name}.internal:7400");
+    }
+    assert_eq!(world.incident_causes(), ["backup_at_risk", "no_pager"]);
+}
+
+#[test]
+fn holder_that_keeps_failing_is_moved_and_one_that_fails_once_is_not() {
+    for (spells, is_moved) in [(1, false), (3, true)] {
+        let mut world = World::running(Mode::Auto);
+        world.advance(Millis::secs(30));
+        for _ in 0..spells {
+            let worker = world.workers.remove(EAST).unwrap();
+            world.advance(Millis::secs(45));
+            world.workers.insert(EAST.into(), worker);
+            world.advance(Millis::secs(4));
+        }
+        assert_eq!(world.scope().assigned.as_str() != EAST, is_moved, "{:?}", world.scope());
+    }
+}
+
+#[test]
+fn fork_is_merged_without_a_user_and_a_refused_merge_is_tried_less_and_less_often() {
+    use crate::model::reconcile::{End, Fates};
+    fn add_fork(report: &mut WorkerReport) {
+        let token = crate::types::token::Token { incarnation: 0, epoch: 1 };
+        let (name, scope) = ("f".into(), crate::machine::tests::world::warm());
+        let fork =
+            crate::model::report::Fork { name, token, from_seq: 9, to_seq: 9, rows: 3, bytes: 300 };
+        report.scopes.entry(scope).or_default().forks = vec![fork];
+    }
+    let mut world = world();
+    world.worker_report_overrides.insert(WEST.into(), add_fork);
+    world.merge_outcome = End::Failed { why: "the venue does not confirm it".to_owned() };
+    let open = crate::model::command::OpenReview {
+        scope: world.scope().id.clone(),
+        what: "3 rows".into(),
+    };
+    world.propose(Actor::Controller, Command::OpenReview(open)).answer.unwrap();
+    let mut orders = std::collections::BTreeSet::new();
+    for minute in 1..=15 {
+        world.advance(Millis::secs(59));
+        orders.extend(world.machine.reconciliations().values().map(|it| it.order.id));
+        let expected = [2, 4, 8].iter().filter(|due| **due < minute).count();
+        assert_eq!(orders.len(), expected, "minute {minute}");
+    }
+    assert!(world.machine.reviews()[&1].decided.is_none());
+
+    let fates = Fates { merged: 3, ..Fates::default() };
+    world.merge_outcome =
+        End::Settled { fates, trades: 3, at: crate::types::position::Position::START };
+    world.advance(Millis::mins(3));
+    assert!(world.machine.reviews()[&1].decided.is_some());
+    assert!(world.machine.reconciliations().values().all(|it| it.order.is_automatic));
 }

@@ -107,16 +107,24 @@ pub fn region_or_holder_lost(machine: &Machine, scope: &Scope) -> Option<Diagnos
 
 /// Diagnoses a scope whose lease has ended and was not granted again. Such a scope needs a failover even if its region
 /// does not count as lost, which happens if the region's node reports, another region reaches it, or too few regions
-/// observe it.
+/// observe it. A holder that keeps failing counts as lost between its lapses too.
 pub(super) fn holder_lost(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
-    let (lasting, detection) = machine.vacancy(scope)?;
+    let class = || Class::HolderLost { scope: scope.id.clone(), region: scope.assigned.clone() };
+    let vacancy = machine.vacancy(scope);
+    if let Some((lapses, total)) = machine.repeated_lapses(scope)
+        && vacancy.is_none_or(|(lasting, detection)| lasting <= detection)
+    {
+        let evidence = Evidence::KeepsFailing { scope: scope.id.clone(), lapses, total };
+        return Some(Diagnosis::new(class(), Severity::Page, total, vec![evidence]));
+    }
+    let (lasting, detection) = vacancy?;
     let reports = fresh_regions(machine).any(|record| record.name == scope.assigned);
     let region = scope.assigned.clone();
     let node =
         if reports { Evidence::NodeReports { region } } else { Evidence::NodeSilent { region } };
     let is_planned = lasting <= detection && fails_over_immediately(machine, scope);
     Some(Diagnosis {
-        class: Class::HolderLost { scope: scope.id.clone(), region: scope.assigned.clone() },
+        class: class(),
         severity: if is_planned { Severity::Info } else { Severity::Page },
         lasting,
         confirmed: is_planned || lasting > detection,

@@ -1,4 +1,4 @@
-//! Fork merges: an approver orders a merge, and the scope's holder reports the result.
+//! Fork merges: the controller or an approver orders a merge, and the scope's holder reports the result.
 
 use crate::machine::{ApplyContext, Machine};
 use crate::model::command::{CommandResult, Outcome, Reconcile};
@@ -7,15 +7,41 @@ use crate::model::reconcile::{
 };
 use crate::model::record::{Conflict, RecordKey, Review};
 use crate::model::refusal::{Operation, Problem};
-use crate::model::scope::{Scope, ScopeId};
-use crate::model::users::{Actor, Role};
+use crate::model::scope::{Mode, Phase, Scope, ScopeId};
+use crate::model::users::{Actor, OperatorId, Role};
 use crate::types::time::Millis;
 use std::collections::BTreeMap;
 
 /// A merge order without a result may be replaced after this time.
 const MERGE_ORDER_TIMEOUT: Millis = Millis::mins(10);
 
+/// The controller orders a merge after this time, in which all regions report their forks and fetch missed trades.
+const AUTOMATIC_MERGE_AFTER: Millis = Millis::mins(2);
+
 impl Machine {
+    /// Returns the controller's order to merge the forks that await a review. After a failure, the wait doubles.
+    pub fn automatic_merge(&self, scope: &Scope) -> Option<Reconcile> {
+        let reviews = self.open_reviews().filter(|it| it.scope == scope.id);
+        let opened =
+            reviews.map(|it| (it.claimed.is_some(), it.at.log)).max().filter(|it| !it.0)?.1;
+        let (forks, before) = (self.forks(scope), self.forks.reconciliations.get(&scope.id));
+        let wait = match before.filter(|it| it.ended.is_none() || it.order.forks == digest(&forks))
+        {
+            Some(it @ Reconciliation { ended: Some((End::Failed { .. }, _)), .. }) => {
+                Millis(2 * it.at.log.since(opened).0)
+            }
+            Some(_) => return None,
+            None => Millis::ZERO,
+        };
+        let is_due = self.now().log.since(opened) >= wait.max(AUTOMATIC_MERGE_AFTER)
+            && !forks.is_empty()
+            && scope.mode != Mode::Observe
+            && scope.phase == Phase::Active
+            && self.reporting_sinks(scope).count() == scope.policy.members.len();
+        let reason = "only what the venue confirms".to_owned();
+        is_due.then(|| Reconcile { scope: scope.id.clone(), forks: digest(&forks), reason })
+    }
+
     /// Returns the latest fork merge of each scope.
     pub fn reconciliations(&self) -> &BTreeMap<ScopeId, Reconciliation> {
         &self.forks.reconciliations
@@ -38,9 +64,15 @@ impl Machine {
         context: &mut ApplyContext,
         request: &Reconcile,
     ) -> CommandResult {
-        let by = context.require_user(Role::Approver)?;
+        let is_automatic = *context.actor == Actor::Controller;
+        let by = match is_automatic {
+            true => OperatorId::from(context.actor.to_string().as_str()),
+            false => context.require_user(Role::Approver)?,
+        };
         let scope = self.scope(&request.scope)?;
-        self.require_scope_role(&by, Role::Approver, &request.scope)?;
+        if !is_automatic {
+            self.require_scope_role(&by, Role::Approver, &request.scope)?;
+        }
         let operation = || Operation::Merge { scope: request.scope.clone() };
         operation().require_reason(&request.reason)?;
         let forks = self.forks(scope);
@@ -66,7 +98,7 @@ impl Machine {
             self.forks.reconciliations.get(&request.scope).map_or(0, |it| it.order.id + 1);
         let known = Reconciliation {
             scope: request.scope.clone(),
-            order: Order { id: context.index.max(earliest_id), forks: kept },
+            order: Order { id: context.index.max(earliest_id), forks: kept, is_automatic },
             by,
             reason: request.reason.as_str().into(),
             at: context.at,
@@ -130,7 +162,10 @@ impl Machine {
         for id in open.into_iter().filter(|_| all) {
             let decided = Some((known.by.clone(), decision_text.clone(), context.at));
             self.change_review(context, id, |review| review.decided = decided);
-            let who = Actor::Person(known.by.clone());
+            let who = match known.order.is_automatic {
+                true => Actor::Controller,
+                false => Actor::Person(known.by.clone()),
+            };
             self.append_audit_as(context, who, "review_decided", &id.to_string(), &decision_text);
         }
     }

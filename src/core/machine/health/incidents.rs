@@ -5,6 +5,7 @@ use crate::model::command::{CommandResult, Outcome};
 use crate::model::incident::{CloseIncident, IncidentRecord, OpenIncident};
 use crate::model::notify::RECEIPT_RETENTION;
 use crate::model::record::RecordKey;
+use crate::model::subject::Subject;
 use crate::types::name::Name;
 use std::collections::BTreeMap;
 
@@ -13,6 +14,11 @@ impl Machine {
     /// end.
     pub fn incidents(&self) -> &BTreeMap<Name, IncidentRecord> {
         &self.health.incidents
+    }
+
+    pub fn open_incidents(&self) -> impl Iterator<Item = (Subject, &IncidentRecord)> {
+        let open = self.health.incidents.iter().filter(|it| it.1.ended.is_none());
+        open.map(|(key, it)| (Subject::from_key(key, |it| self.regions().contains_key(it)), it))
     }
 
     /// Returns the incident of a region, venue or scope, if that incident has not ended.

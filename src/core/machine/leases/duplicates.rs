@@ -34,7 +34,7 @@ impl Machine {
             let detail = format!("{} refused: {address} has the session", open.addresses.api);
             self.append_audit(context, "duplicate_worker", &open.session.to_string(), &detail);
         }
-        let attempts = attempts.get_or_insert_with(|| Session::opened(open, now));
+        let attempts = attempts.get_or_insert_with(|| Session::opened(open, context.at));
         if now.since(attempts.renewed_at) > self.session_expiry() {
             attempts.opened_at = now;
         }

@@ -11,7 +11,7 @@ use crate::model::record::RecordKey;
 use crate::model::refusal::{Operation, Problem, Refusal};
 use crate::model::report::{ScopeReport, WorkerReport};
 use crate::model::scope::{KeptUntil, KnownEnd, Mode, Phase, Scope, ScopeId, Withheld};
-use crate::model::session::{Session, SessionKey, Stall, split_worker_name, worker_name};
+use crate::model::session::{Rhythm, Session, SessionKey, Stall, split_worker_name, worker_name};
 use crate::model::users::{Actor, Role};
 use crate::types::region::RegionName;
 use crate::types::time::{LogTime, Timing};
@@ -44,7 +44,7 @@ impl Machine {
                 self.replace_earlier_sessions(context, open)?;
             }
         }
-        let session = Session::opened(open, context.now());
+        let session = Session::opened(open, context.at);
         context.mark_record_changed(RecordKey::Session(open.session.clone()));
         self.index.add_session(&session);
         self.index.schedule_expiry_scan(context.now() + self.session_expiry());
@@ -129,6 +129,8 @@ impl Machine {
         let held: Vec<&ScopeId> = index.scopes_held_by(&renew.session).collect();
         // Reset the stall count of each scope that the session has lost. The count of a removed scope is kept.
         session.stalled.retain(|id, _| held.contains(&id) || !scopes.contains_key(id));
+        let since = session.on_time_since(context.at, &timing).unwrap_or(context.now());
+        session.rhythm = Rhythm { since, renewed: context.at.wall };
         let last = std::mem::replace(&mut session.renewed_at, context.now());
         for id in held {
             let Some(scope) = scopes.get_mut(id) else { continue };

@@ -75,9 +75,7 @@ fn approval_page(machine: &Machine, rule: &RuleChange) -> Option<Notice> {
         until: rule.expires.map(|(_, wall)| wall),
         ..Notice::new(key, at, text)
     };
-    // No user need be woken for a colleague's new key.
-    let is_enrollment = matches!(rule.change, RuleDiff::Roster(RosterChange::AddKey { .. }));
-    Some(if is_enrollment { notice } else { notice.urgent(Audience::Escalating) })
+    Some(if rule.change.is_routine() { notice } else { notice.urgent(Audience::Escalating) })
 }
 
 /// Returns the latest page for a waiting recovery, and the resolution of the one before. Each reminder is a new notice,

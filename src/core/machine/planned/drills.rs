@@ -104,8 +104,11 @@ impl Machine {
         let holds_by = self.leases.scopes.get(&request.scope).and_then(|it| it.epoch()?.promotion);
         let requested_at = context.at.wall;
         self.change_drill(context, &request.scope, |drill| {
+            // A return that was rolled back also makes the target take the lease again.
+            let is_first_return = drill.moves.len() == 1;
             if let Some(out) = drill.moves.first_mut()
-                && (request.kind == Kind::Failover || holds_by != Some(out.promotion))
+                && (request.kind == Kind::Failover
+                    || is_first_return && holds_by != Some(out.promotion))
             {
                 out.failure
                     .get_or_insert_with(|| DrillFault::TargetFailed { region: out.to.clone() });
@@ -236,6 +239,13 @@ impl Machine {
         context.mark_record_changed(RecordKey::Drill(scope));
         self.set_rule_outcome(context, rule, RuleOutcome::Cancelled { by: who.clone() });
         Ok(true)
+    }
+
+    /// Drops the run that a restored drill had in progress. Its schedule goes on.
+    pub(in crate::machine) fn reset_drills(&mut self, context: &mut ApplyContext) {
+        for scope in self.planned.drills.keys().cloned().collect::<Vec<_>>() {
+            self.change_drill(context, &scope, |drill| drill.moves.clear());
+        }
     }
 
     /// Removes the drills of retired scopes.

@@ -12,6 +12,7 @@ use crate::model::restore::{Act, Begin, Finish, Progress, Restore, Restored};
 use crate::model::rules::{self, RuleDiff, VoidCause};
 use crate::model::scope::{Phase, Scope, ScopeId};
 use crate::model::session::Session;
+use crate::model::statement::ProposalId;
 use crate::model::users::{Actor, OperatorId, Role};
 use crate::types::position::{Hash, Position};
 use crate::types::region::RegionName;
@@ -206,6 +207,7 @@ impl Machine {
         let log = context.now();
         self.end_open_requests(context, from, finish.id);
         self.clear_leases_and_reports(context);
+        self.reset_drills(context);
         self.raise_tokens(context, incarnation);
         let detail = format!(
             "from backup {} of {from}, taken at {}; incarnation {incarnation}",
@@ -278,6 +280,8 @@ impl Machine {
                 scope.moving = None;
                 scope.kept_until = scope.kept_until.filter(|_| scope.is_idle());
                 scope.regrants.clear();
+                scope.lapses.clear();
+                scope.backups = Default::default();
                 scope.phase = Phase::Vacant;
             });
         }
@@ -285,6 +289,8 @@ impl Machine {
             region.link = Default::default();
             region.report = Default::default();
             region.reported_at = None;
+            region.space.clear();
+            region.pending_node_change = None;
             context.mark_record_changed(RecordKey::Region(region.name.clone()));
         }
     }
@@ -387,6 +393,8 @@ fn is_in_backup(key: &RecordKey) -> bool {
             | Promotion(_)
             | Review(_)
             | Rule(_)
+            | Drill(_)
+            | Statement(_)
             | Preference
             | Glass(_)
             | Roster(_)
@@ -414,7 +422,14 @@ fn uploader(context: &ApplyContext) -> Result<OperatorId, Refusal> {
 pub fn backup(machine: &Machine) -> Option<(Begin, Vec<Record>)> {
     let cluster = machine.cluster()?.clone();
     let clock = machine.clock();
-    let keys = machine.keys().into_iter().filter(is_in_backup);
+    // Of the signed statements, only a drill's is used again.
+    let is_used_again = |key: &RecordKey| match key {
+        RecordKey::Statement(id) => {
+            machine.drills().values().any(|it| *id == ProposalId::Rule(it.rule))
+        }
+        _ => true,
+    };
+    let keys = machine.keys().into_iter().filter(is_in_backup).filter(is_used_again);
     let records = keys.filter_map(|key| machine.record(&key).map(RecordRef::to_record)).collect();
     let (audit, marks) = (machine.audit.head.clone(), machine.audit.marks.clone());
     Some((Begin { cluster, clock, audit, marks }, records))

@@ -85,6 +85,7 @@ impl Machine {
                 let old = self.workers_with_old_keys().into_iter();
                 let workers = old.map(|(name, new)| Some((name.clone(), new?.key.clone())));
                 RosterChange::Admit {
+                    node: None,
                     workers: workers.collect::<Option<_>>()?,
                     tls_keys: self.regional_keys(),
                 }

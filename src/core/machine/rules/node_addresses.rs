@@ -6,7 +6,7 @@ use crate::model::membership::MemberChange;
 use crate::model::record::RecordKey;
 use crate::model::refusal::{Operation, Problem, Refusal, unknown_region};
 use crate::model::restore::NodeAddress;
-use crate::model::rules::{RuleDiff, RuleOutcome, RuleState};
+use crate::model::rules::{RuleChange, RuleDiff, RuleId, RuleOutcome, RuleState};
 use crate::model::users::{OperatorId, Role};
 use crate::types::region::RegionName;
 use crate::types::text::comma_list;
@@ -45,23 +45,56 @@ impl Machine {
     /// With signed approvals, checks that the last approved change of a region's node is this change, and recent. A
     /// permit is not used up, so that an interrupted change can be repeated.
     fn require_permit(&self, change: MemberChange) -> Result<(), Refusal> {
-        let permits =
-            self.rules.changes.values().filter_map(|rule| match (&rule.change, &rule.state) {
-                (RuleDiff::Members(it), RuleState::Ended(RuleOutcome::Applied))
-                    if it.region() == change.region() =>
-                {
-                    Some((rule, it))
-                }
-                _ => None,
-            });
+        let permits = self.rules.changes.values().filter_map(|rule| {
+            let permitted =
+                rule.change.member_change().filter(|it| it.region() == change.region())?;
+            (rule.state == RuleState::Ended(RuleOutcome::Applied)).then_some((rule, permitted))
+        });
         let last = permits.max_by_key(|(rule, _)| rule.ended.map(|at| at.log));
         let is_permitted = last.is_some_and(|(rule, permitted)| {
-            *permitted == change && rule.is_valid_permit(self.clock.now)
+            permitted == change && rule.is_valid_permit(self.clock.now)
         });
         if is_permitted || self.roster().is_none() {
             Ok(())
         } else {
             Err(Refusal::ApprovalRequired { change })
+        }
+    }
+
+    /// Returns the approved changes of the voters that the leader has yet to carry out, each with its requester.
+    pub fn pending_node_changes(&self) -> impl Iterator<Item = (&RuleChange, MemberChange)> {
+        let rules =
+            self.regions().values().filter_map(|it| self.rules().get(&it.pending_node_change?));
+        let valid = rules.filter(|it| it.is_valid_permit(self.clock.now));
+        valid.filter_map(|it| Some((it, it.change.member_change()?)))
+    }
+
+    pub fn has_permit_to_remove(&self, id: u64) -> bool {
+        let mut permits = self.rules().values().filter(|it| it.is_valid_permit(self.clock.now));
+        permits.any(|it| matches!(it.change, RuleDiff::Members(MemberChange::Remove { node, .. }) if node == id))
+    }
+
+    /// Checks that a node may return with a new disk. Each approval allows that once.
+    ///
+    /// # Errors
+    /// The cluster has signed approvals, and none is pending for this node.
+    pub fn may_rejoin(&self, address: &NodeAddress) -> Result<(), Refusal> {
+        let change = MemberChange::Set(address.clone());
+        match self.roster().is_none() || self.pending_node_changes().any(|it| it.1 == change) {
+            true => Ok(()),
+            false => Err(Refusal::ApprovalRequired { change }),
+        }
+    }
+
+    pub(super) fn set_pending_node_change(
+        &mut self,
+        context: &mut ApplyContext,
+        region: &RegionName,
+        rule: Option<RuleId>,
+    ) {
+        if let Some(record) = self.health.regions.get_mut(region) {
+            record.pending_node_change = rule;
+            context.mark_record_changed(RecordKey::Region(region.clone()));
         }
     }
 
@@ -103,6 +136,7 @@ impl Machine {
             cluster.config.version += 1;
         }
         context.mark_record_changed(RecordKey::Cluster);
+        self.set_pending_node_change(context, &address.region, None);
         let detail = format!("node {before} -> node {} at {}", address.node, address.raft);
         self.append_audit(context, "seat", address.region.as_str(), &detail);
         Ok(Outcome::Done)
@@ -115,6 +149,7 @@ impl Machine {
         leave: &RemoveNode,
     ) -> CommandResult {
         self.may_remove_node(&context.require_user(Role::Admin)?, leave)?;
+        self.set_pending_node_change(context, &leave.region, None);
         let detail = format!("node {} was taken out", leave.node);
         self.append_audit(context, "seat", leave.region.as_str(), &detail);
         Ok(Outcome::Done)

@@ -161,6 +161,8 @@ impl Machine {
 
     pub(in crate::machine) fn add_region(&mut self, context: &mut ApplyContext, name: &RegionName) {
         let record = RegionRecord {
+            space: Default::default(),
+            pending_node_change: None,
             name: name.clone(),
             link: Default::default(),
             report: Default::default(),

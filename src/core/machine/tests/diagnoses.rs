@@ -468,8 +468,9 @@ fn long_suspension_is_reported_as_a_sleep() {
         let mut world = World::running(crate::model::scope::Mode::Approve);
         override_reports(&mut world, [|_| {}, edit, |_| {}]);
         world.advance(Millis::secs(20));
-        let (wall, timers) = (world.wall(), world.effect_timers.clone());
-        let local = LocalView { region: EAST.into(), wall, conditions: Default::default(), timers };
+        let (wall, tracker) = (world.wall(), world.incident_tracker.clone());
+        let local =
+            LocalView { region: EAST.into(), wall, conditions: Default::default(), tracker };
         incidents(&world.machine, &[only_diagnosis(&world)], &local).remove(0).headline
     };
     assert_eq!(headline(|it| it.stood_still = Millis(1500)), "us-west-2 is overloaded");

@@ -1,7 +1,7 @@
 //! Tests that ordinary operator actions and mistakes do not stop writes, and that missed deadlines raise an alert.
 
 use super::world::{EAST, World, approve_command, promotion_request, warm};
-use crate::controller::incident::{LocalView, incidents, open_incident_commands};
+use crate::controller::incident::{LocalView, assess, incidents};
 use crate::machine::diagnose::{Class, Diagnosis, diagnose};
 use crate::machine::notify::due::notices;
 use crate::model::command::{Command, CommandResult, OpenSession, Outcome};
@@ -149,10 +149,10 @@ fn second_process_pages_and_gets_no_session_while_the_worker_restarts() {
     let mut world = World::running(Mode::Auto);
     for attempt in 0..150 {
         if attempt == 90 {
-            let (conditions, timers) = Default::default();
-            let local = LocalView { region: EAST.into(), wall: world.wall(), conditions, timers };
+            let (conditions, tracker) = Default::default();
+            let local = LocalView { region: EAST.into(), wall: world.wall(), conditions, tracker };
             let found = incidents(&world.machine, &diagnose(&world.machine), &local);
-            let pages = open_incident_commands(&world.machine, &found);
+            let pages = assess(&world.machine, &diagnose(&world.machine), &local).commands;
             assert!(format!("{pages:?}").contains("started twice"), "{found:?}");
             stop_worker(&mut world);
         }

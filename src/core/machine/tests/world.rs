@@ -94,7 +94,7 @@ pub(crate) struct World {
     pub merge_outcome: End,
     /// Set by property tests, whose audit entries are too varied to compare with `sentences.txt`.
     pub is_random: bool,
-    pub effect_timers: crate::controller::effects::EffectTimers,
+    pub incident_tracker: crate::controller::incident::Tracker,
     /// If set, the workers prove nothing beyond this time.
     pub stuck_watermark: Option<WallTime>,
 }
@@ -182,7 +182,7 @@ impl World {
             report_overrides: BTreeMap::new(),
             worker_report_overrides: BTreeMap::new(),
             is_random: false,
-            effect_timers: Default::default(),
+            incident_tracker: Default::default(),
             stuck_watermark: None,
             merge_outcome: End::Settled { fates: Fates::default(), trades: 0, at: Position::START },
         };
@@ -341,8 +341,8 @@ impl World {
 
     /// Returns the causes of the incidents that a healthy node sees.
     pub fn incident_causes(&self) -> Vec<String> {
-        let (conditions, timers) = Default::default();
-        let local = LocalView { region: EAST.into(), wall: self.wall(), conditions, timers };
+        let (conditions, tracker) = Default::default();
+        let local = LocalView { region: EAST.into(), wall: self.wall(), conditions, tracker };
         let found = incidents(&self.machine, &diagnose(&self.machine), &local);
         found.into_iter().map(|it| it.cause.to_string()).collect()
     }

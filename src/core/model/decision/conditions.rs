@@ -135,7 +135,9 @@ facts! {
         Suspended { region: RegionName, lasting: Millis } =>
             "the node in {region} was suspended for {lasting} within the last minute";
         NoHolder { scope: ScopeId, lasting: Millis } => "{scope} has had no holder for {lasting}";
-        NodeReports { region: RegionName } => "the node of {region} reports";
+        KeepsFailing { scope: ScopeId, lapses: usize, total: Millis } =>
+                                "the holder of {scope} has let its lease expire {lapses} times, for {total} in all";
+                        NodeReports { region: RegionName } => "the node of {region} reports";
         NodeSilent { region: RegionName } => "the node in {region} does not report, but not every region confirms its loss";
         CannotWrite { worker: Name, cause: String } => "{worker} cannot write: {cause}";
         NoProgress { worker: Name, renewals: u32 } => "{worker} has renewed {renewals} times without progress";

@@ -3,7 +3,9 @@
 use super::listed::Listed;
 use super::{Roster, RosterSettings, RosterUser};
 use crate::model::config::edit::format_duration;
+use crate::model::membership::MemberChange;
 use crate::model::refusal::{Operation, Problem, Refusal};
+use crate::model::restore::NodeAddress;
 use crate::model::session::split_worker_name;
 use crate::model::tls_key::{TlsKey, TlsKeys};
 use crate::model::users::{Actor, OperatorId, Role};
@@ -76,6 +78,9 @@ pub enum RosterChange {
         #[serde(default)]
         #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, Vec<TlsKey>>))]
         tls_keys: TlsKeys,
+        /// The node of a replaced host, which the same signatures make a voter.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        node: Option<NodeAddress>,
     },
     /// Takes all access from a TLS key of a user or service.
     RemoveTlsKey { user: OperatorId, key: Hash },
@@ -83,7 +88,8 @@ pub enum RosterChange {
 
 impl RosterChange {
     pub fn admit_tls_key(user: &OperatorId, key: TlsKey) -> Self {
-        Self::Admit { workers: BTreeMap::new(), tls_keys: [(user.clone(), [key].into())].into() }
+        let tls_keys = [(user.clone(), [key].into())].into();
+        Self::Admit { workers: BTreeMap::new(), tls_keys, node: None }
     }
 
     /// Returns whether this change lists a worker's key.
@@ -119,7 +125,7 @@ impl RosterChange {
                 add_key(roster, user, key)?;
                 add_tls_keys(roster, user, tls)
             }
-            Self::Admit { workers: admitted, tls_keys } => {
+            Self::Admit { workers: admitted, tls_keys, .. } => {
                 workers(roster)?;
                 let before = roster.clone();
                 admitted.iter().try_for_each(|(worker, key)| add_worker(roster, worker, key))?;
@@ -200,14 +206,15 @@ impl fmt::Display for RosterChange {
                 write!(f, "turn signed approvals on with {}", owned(user, key))
             }
             Self::AddKey { user, key, tls } => write!(f, "add {}{}", owned(user, key), and(tls)),
-            Self::Admit { workers, tls_keys } => {
+            Self::Admit { workers, tls_keys, node } => {
                 let workers = workers.iter().map(|(name, key)| {
                     format!("the worker {name} with the key {}", key.fingerprint())
                 });
                 let keys = tls_keys
                     .iter()
                     .flat_map(|(user, keys)| keys.iter().map(move |it| format!("{user}'s {it}")));
-                write!(f, "admit {}", comma_list(workers.chain(keys)))
+                write!(f, "admit {}", comma_list(workers.chain(keys)))?;
+                node.iter().try_for_each(|it| write!(f, ", and {}", MemberChange::Set(it.clone())))
             }
             Self::RemoveTlsKey { user, key } => write!(f, "remove {user}'s TLS key {key}"),
             Self::RemoveKey { user, key } => write!(f, "remove {}", owned(user, key)),

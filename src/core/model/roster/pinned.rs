@@ -103,6 +103,14 @@ impl PinnedRoster {
             return Ok(());
         };
         let proof = proof.filter(|it| it.scope == *scope && it.to == epoch.region);
+        // The users who signed a restore have brought back the drills that were cancelled after its backup.
+        let is_restore = |it: &MoveProof| {
+            it.signed.as_ref().is_some_and(|it| it.statement.action() == action::RESTORE)
+                && holder.verify_move(it, &self.chain).is_ok()
+        };
+        if epoch.token.incarnation > holder.token.incarnation && proof.is_some_and(is_restore) {
+            holder.ended.clear();
+        }
         if epoch.region != holder.region {
             holder.verify_move(proof.ok_or(MoveError::Unsigned)?, &self.chain)?;
             holder.region = epoch.region.clone();

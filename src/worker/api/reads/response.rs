@@ -17,6 +17,7 @@ use cryptorun_archive::responses::DataOrigin;
 use cryptorun_core::types::quality::Quality;
 use futures_util::TryFutureExt;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
+use std::sync::Arc;
 use tokio::sync::mpsc;
 
 pub(in crate::api) fn export_options(
@@ -54,7 +55,12 @@ impl WorkerApi {
             from.poll_recv(context).map(|it| it.unwrap_or(Err(QueryError::Stopped)).transpose())
         });
         let first = bytes.try_next().await?;
-        let rest = bytes.inspect_err(|error| tracing::warn!(%error, "a response was aborted"));
+        let (health, clock) =
+            (Arc::clone(&self.read_pool.health), Arc::clone(&self.platform.clock));
+        let rest = bytes.inspect_err(move |error| {
+            tracing::warn!(%error, "a response was aborted");
+            health.record(clock.boot(), Err(&error.to_string()));
+        });
         let body = Body::from_stream(stream::iter(first.map(Ok)).chain(rest));
         Ok(with_origin(with_encoding(options, body), origin))
     }

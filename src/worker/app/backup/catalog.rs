@@ -11,6 +11,9 @@ use std::io;
 /// A chunk that no manifest has ever named is kept for this long, because another host may still be writing its backup.
 const ORPHAN_AGE: Millis = Millis::days(1);
 
+/// The last backup of each period is kept for this many periods.
+const KEPT_PERIODS: [(Millis, u64); 2] = [(Millis::days(7), 4), (Millis::days(30), 6)];
+
 /// A manifest without its list of files.
 #[derive(Clone, Debug)]
 pub struct CatalogEntry {
@@ -200,7 +203,7 @@ impl Catalog {
     }
 
     /// Deletes the backups that the complete backup `current` supersedes, except those since the `keep`-th last complete
-    /// one. Then deletes the chunks that no backup needs. `self` and `listed` are from before `current`.
+    /// one, and the weekly and monthly ones. Then deletes the chunks that no backup needs. `self` and `listed` are from before `current`.
     pub(super) fn prune(
         &self,
         repository: &Repository,
@@ -208,11 +211,18 @@ impl Catalog {
         current: &Manifest,
         keep: usize,
     ) -> io::Result<()> {
-        let (mut complete, mut released) = (1, BTreeSet::new());
+        let (mut complete, mut released, mut later) = (1, BTreeSet::new(), current.at);
         for (name, entry) in
             self.backups.iter().rev().filter(|it| current.supersedes.contains(it.0))
         {
-            if complete >= keep {
+            let at = entry.manifest.at;
+            let ends_period = |(period, count): (Millis, u64)| {
+                at.0 / period.0 < later.0 / period.0
+                    && current.at.0 / period.0 <= at.0 / period.0 + count
+            };
+            let is_periodic = entry.is_complete() && KEPT_PERIODS.into_iter().any(ends_period);
+            later = if entry.is_complete() { at } else { later };
+            if complete >= keep && !is_periodic {
                 released.extend(repository.hashes_in_manifest(name)?);
                 repository.remove(&manifest_name(name))?;
             }

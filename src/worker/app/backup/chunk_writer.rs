@@ -1,12 +1,12 @@
 //! Stores the chunks of a new backup, and decides which of the existing ones it can rely on.
 //!
 //! A new chunk is read back after it is written. An existing one is read back before it is reused, unless the previous
-//! backup has it, it has not been modified or reported as damaged since, and its part is not due. A damaged chunk is
+//! backup has it, it has not been modified or reported as damaged since, and it was read back within the last day. A damaged chunk is
 //! written again from the live data, which also repairs the older backups that share it.
 
 use super::Progress;
 use super::catalog::CatalogEntry;
-use super::manifest::{Manifest, PARTS, StoredFile, has_spare, part_of};
+use super::manifest::{Manifest, StoredFile, has_spare};
 use super::repository::{Repository, chunk_hash, chunk_name, spare_name};
 use crate::tiers::cold::storage::{MAX_CONCURRENT_REQUESTS, ObjectInfo, PART_BYTES, parallel_map};
 use cryptorun_core::types::position::Hash;
@@ -16,10 +16,8 @@ use std::io::{self, Read};
 
 /// Up to this size, each backup reads all of its chunks back.
 const ALWAYS_VERIFIED_BYTES: u64 = 256 << 20;
-/// One part is due once no part has been read back for this long. That is a day, less the timer's random delay.
-const PART_INTERVAL: Millis = Millis::mins(20 * 60);
-/// A part is due in any case after this long, as when backups are rare.
-const PART_AGE_MAX: Millis = Millis::days(PARTS as u64 + 1);
+/// The chunks are read back again after this long, so that each daily backup does it.
+const READ_BACK_INTERVAL: Millis = Millis::mins(20 * 60);
 
 /// The work that a backup has done.
 #[derive(Clone, Copy, Debug, Default)]
@@ -39,7 +37,8 @@ pub(super) struct ChunkWriter<'a> {
     sound: BTreeSet<String>,
     /// The objects on which the previous backup relies. To write one of them again is to repair it.
     relied_on: BTreeSet<String>,
-    pub read_back: [WallTime; PARTS],
+    /// The time since which all chunks have been read back.
+    pub verified_at: WallTime,
     pub totals: ChunkTotals,
 }
 
@@ -61,20 +60,21 @@ impl<'a> ChunkWriter<'a> {
                 None => drop(unread.insert(object.name.clone(), object.bytes)),
             }
         }
-        let before = previous.map(|it| it.1.read_back).unwrap_or_default();
-        let read_back = next_read_back(before, reused.iter().map(|it| it.0.bytes).sum(), now);
+        let is_large = reused.iter().map(|it| it.0.bytes).sum::<u64>() > ALWAYS_VERIFIED_BYTES;
+        let is_recent =
+            |at: &WallTime| is_large && *at <= now && now.since(*at) < READ_BACK_INTERVAL;
+        let verified_at =
+            previous.and_then(|it| it.1.verified_at()).filter(is_recent).unwrap_or(now);
         let stored_at = previous.map(|it| it.0.stored_at).unwrap_or_default();
         let (due, trusted): (Vec<_>, Vec<_>) = reused.into_iter().partition(|(object, hash)| {
-            read_back[part_of(hash)] == now
-                || object.modified_at > stored_at
-                || suspects.contains(hash)
+            verified_at == now || object.modified_at > stored_at || suspects.contains(hash)
         });
         let mut writer = Self {
             repository,
             unread,
             sound: trusted.into_iter().map(|it| it.0.name.clone()).collect(),
             relied_on: shared.into_iter().map(chunk_name).collect(),
-            read_back,
+            verified_at,
             totals: ChunkTotals::default(),
         };
         for page in due.chunks(MAX_CONCURRENT_REQUESTS) {
@@ -134,37 +134,5 @@ impl<'a> ChunkWriter<'a> {
         }
         self.sound.insert(name);
         Ok(())
-    }
-}
-
-/// Returns when each part will last have been read back. The parts that are due get the time `now`.
-fn next_read_back(before: [WallTime; PARTS], bytes: u64, now: WallTime) -> [WallTime; PARTS] {
-    let is_overdue = |at: WallTime| at > now || now.since(at) > PART_AGE_MAX;
-    let mut after =
-        before.map(|at| if bytes <= ALWAYS_VERIFIED_BYTES || is_overdue(at) { now } else { at });
-    if after.iter().all(|at| now.since(*at) >= PART_INTERVAL)
-        && let Some(oldest) = after.iter_mut().min()
-    {
-        *oldest = now;
-    }
-    after
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn large_backup_reads_one_part_a_day_and_each_within_a_week() {
-        let day = |number: u64| WallTime(Millis::days(100 + number).0);
-        let mut times = next_read_back([WallTime(0); PARTS], u64::MAX, day(0));
-        assert_eq!(times, [day(0); PARTS]);
-        for number in 1..30 {
-            times = next_read_back(times, u64::MAX, day(number));
-            assert_eq!(times.iter().filter(|it| **it == day(number)).count(), 1);
-            assert!(times.iter().all(|it| day(number).since(*it) < Millis::days(7)));
-            assert_eq!(next_read_back(times, u64::MAX, WallTime(day(number).0 + 1000)), times);
-        }
-        assert_eq!(next_read_back(times, u64::MAX, day(40)), [day(40); PARTS]);
     }
 }

@@ -21,6 +21,8 @@ pub struct BackupRequest {
     pub problems: Vec<String>,
     /// Whether the worker's tables are in a bucket, so that the disk is not expected to have their files.
     pub has_bucket: bool,
+    /// Whether to go on although the destination has lost the last backup.
+    pub starts_afresh: bool,
 }
 
 pub struct Created {
@@ -54,10 +56,10 @@ impl Backups {
     /// Writes a backup.
     ///
     /// # Errors
-    /// Fails if the destination cannot be written, or has backups of another cluster.
+    /// Fails if the destination cannot be written, has lost this worker's backups, or has another cluster's.
     pub fn create(
         &self,
-        BackupRequest { at, mut problems, has_bucket }: BackupRequest,
+        BackupRequest { at, mut problems, has_bucket, starts_afresh }: BackupRequest,
         progress: Progress<'_>,
     ) -> io::Result<Created> {
         let catalog = self.catalog()?;
@@ -67,13 +69,20 @@ impl Backups {
                 self.address()
             )));
         }
+        let record = BackupRecord::read(&self.data_folder);
+        if !starts_afresh && catalog.names().is_empty() && record.address == Some(self.address()) {
+            return Err(io::Error::other(format!(
+                "the backups in {} are gone; mount their volume, or run: cryptorun backup create --afresh",
+                self.address()
+            )));
+        }
         let now = catalog.time_for_new_backup(at);
         let previous = match catalog.newest() {
             Some((name, entry)) => Some((entry, self.manifest(name)?)),
             None => None,
         };
         let previous = previous.as_ref().map(|(entry, manifest)| (*entry, manifest));
-        let suspects = BackupRecord::read(&self.data_folder).damaged_chunks;
+        let suspects = record.damaged_chunks;
         let listed = self.repository.list_contents()?;
         let mut chunks =
             ChunkWriter::begin(&self.repository, &listed, previous, &suspects, now, progress)?;
@@ -107,7 +116,7 @@ impl Backups {
             problems: Some(problems),
             scopes,
             supersedes,
-            read_back: chunks.read_back,
+            read_back: [chunks.verified_at; 7],
             files,
         };
         self.repository.commit(&manifest)?;
@@ -120,7 +129,7 @@ impl Backups {
         if !created.manifest.problems().is_empty() {
             return Ok(());
         }
-        BackupRecord::of(&created.manifest).save_as_last(&self.data_folder)?;
+        self.record_of(&created.manifest).save_as_last(&self.data_folder)?;
         created.catalog.prune(&self.repository, &created.listed, &created.manifest, keep)
     }
 

@@ -10,8 +10,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 pub(super) const FORMAT: u32 = 1;
-/// The chunks are divided into this many parts by their hash, and each daily backup reads one part back.
-pub(super) const PARTS: usize = 7;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Manifest {
@@ -32,9 +30,9 @@ pub struct Manifest {
     /// The earlier backups whose scopes this one continues, so that they may be deleted.
     #[serde(default)]
     pub(super) supersedes: BTreeSet<String>,
-    /// When each part of the chunks was last read back.
+    /// When the chunks were last read back. Release 0.5.0 read them in seven parts, each with its own time.
     #[serde(default)]
-    pub(super) read_back: [WallTime; PARTS],
+    pub(super) read_back: [WallTime; 7],
     pub files: Vec<StoredFile>,
 }
 
@@ -111,8 +109,4 @@ pub(super) fn table_file(path: &str) -> Option<DataFile> {
 pub(super) fn has_spare(path: &str) -> bool {
     let is_bulk = [EVENT_LOG, "warm-", "hot-"].iter().any(|it| path.starts_with(it));
     table_file(path).is_none() && (!is_bulk || !path.contains(".sqlite") && !path.ends_with(".seg"))
-}
-
-pub(super) fn part_of(chunk: &Hash) -> usize {
-    usize::from(chunk.0[0]) % PARTS
 }

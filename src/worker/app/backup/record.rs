@@ -27,16 +27,28 @@ pub(super) struct BackupRecord {
     pub scopes: Option<BTreeSet<ScopeId>>,
     pub verified_at: Option<WallTime>,
     pub damaged_files: u64,
+    /// The folder or bucket that has the backup.
+    pub address: Option<String>,
+    /// The time of the last restore on trial.
+    pub tried_at: Option<WallTime>,
     /// The chunks that a verification found damaged, which the next backup writes again.
     pub damaged_chunks: BTreeSet<Hash>,
 }
 
-impl BackupRecord {
-    pub fn of(manifest: &Manifest) -> Self {
-        let scopes = manifest.has_extents().then(|| manifest.scopes.keys().cloned().collect());
-        Self { at: manifest.at, scopes, verified_at: manifest.verified_at(), ..Self::default() }
+impl super::Backups {
+    pub(super) fn record_of(&self, manifest: &Manifest) -> BackupRecord {
+        BackupRecord {
+            at: manifest.at,
+            scopes: manifest.has_extents().then(|| manifest.scopes.keys().cloned().collect()),
+            verified_at: manifest.verified_at(),
+            address: Some(self.address()),
+            tried_at: BackupRecord::read(&self.data_folder).tried_at,
+            ..BackupRecord::default()
+        }
     }
+}
 
+impl BackupRecord {
     /// Returns the record, or an empty one if it is absent or damaged.
     pub fn read(data: &Path) -> Self {
         let bytes = fs::read(data.join(WORK_FOLDER).join(RECORD)).unwrap_or_default();
@@ -60,15 +72,21 @@ pub(super) fn last_backup(data: &Path) -> Option<WallTime> {
 }
 
 /// Returns the state of the last backup of each warm and cold scope. Returns none if this worker takes no backups.
-pub(crate) fn backup_states(settings: &WorkerSettings) -> BTreeMap<ScopeId, BackupState> {
+pub(crate) fn backup_states(
+    settings: &WorkerSettings,
+    has_destination: bool,
+) -> BTreeMap<ScopeId, BackupState> {
     let at = last_backup(&settings.data);
     let record = Some(BackupRecord::read(&settings.data)).filter(|it| Some(it.at) == at);
-    let BackupRecord { scopes, verified_at, damaged_files, .. } = record.unwrap_or_default();
+    let BackupRecord { scopes, verified_at, damaged_files, tried_at, .. } =
+        record.unwrap_or_default();
     let state = |scope: &ScopeId| match scopes.as_ref().is_none_or(|it| it.contains(scope)) {
-        true => BackupState { at, verified_at, damaged_files },
-        false => BackupState::default(),
+        true => {
+            BackupState { at, verified_at, damaged_files, tried_at, has_destination, failure: None }
+        }
+        false => BackupState { has_destination, ..BackupState::default() },
     };
-    let takes_backups = at.is_some() || settings.backup.destination.is_some();
+    let takes_backups = at.is_some() || has_destination;
     scopes_with_rows(settings).filter(|_| takes_backups).map(|it| (it.clone(), state(it))).collect()
 }
 
@@ -77,7 +95,7 @@ fn scopes_with_rows(settings: &WorkerSettings) -> impl Iterator<Item = &ScopeId>
 }
 
 /// Exports the age of the last complete backup, of the worker and of each scope, and its damage. A scope without a
-/// backup has an infinite age, and so has the worker if backups are configured.
+/// backup has an infinite age.
 pub(crate) fn export_backup_metrics(
     metrics: &Metrics,
     settings: &WorkerSettings,
@@ -85,12 +103,12 @@ pub(crate) fn export_backup_metrics(
 ) {
     let settings = settings.clone();
     metrics.on_render(move |page| {
-        let (region, states) = (settings.region.as_str(), backup_states(&settings));
+        let (region, states) = (settings.region.as_str(), backup_states(&settings, false));
         let age = |at: Option<WallTime>| {
             at.map_or(f64::INFINITY, |at| clock.wall().since(at).to_duration().as_secs_f64())
         };
         let last = last_backup(&settings.data);
-        if last.is_some() || settings.backup.destination.is_some() {
+        if last.is_some() {
             page.backup_age_seconds.set([region], age(last));
             let damaged = states.values().map(|it| it.damaged_files).max();
             page.backup_damaged_files.set([region], damaged.unwrap_or(0) as f64);

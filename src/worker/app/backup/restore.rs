@@ -14,10 +14,9 @@ use crate::tiers::cold::storage::{
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::disk::private;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Component, Path, PathBuf};
+use std::{fs, io};
 
 #[derive(Debug, Default)]
 pub struct Restored {
@@ -84,11 +83,8 @@ impl Backups {
         move_all(&contents(&fetched)?, &self.data_folder)?;
         if manifest.problems().is_empty() {
             let damaged_files = restored.damaged.len() as u64;
-            let record = BackupRecord {
-                verified_at: Some(now),
-                damaged_files,
-                ..BackupRecord::of(manifest)
-            };
+            let record =
+                BackupRecord { verified_at: Some(now), damaged_files, ..self.record_of(manifest) };
             let files = manifest.files.iter().filter(|it| restored.damaged.contains(&it.path));
             let damaged_chunks = files.flat_map(|it| it.chunks.iter().copied()).collect();
             BackupRecord { damaged_chunks, ..record }.save_as_last(&self.data_folder)?;
@@ -195,7 +191,7 @@ impl Backups {
     }
 
     /// Fetches files into `folder`, and returns the paths of the damaged ones.
-    fn fetch_all(
+    pub(super) fn fetch_all(
         &self,
         files: &[StoredFile],
         folder: &Path,

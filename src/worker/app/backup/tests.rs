@@ -481,3 +481,59 @@ fn unreadable_file_costs_only_itself() {
     assert!(!host.restore(&manifest, "new", false).unwrap().is_whole(&manifest));
     assert_eq!(fs::read(host.root.path().join("new").join(table_file)).unwrap(), b"rows");
 }
+
+const DAY_SECS: u64 = 86_400;
+
+#[test]
+fn year_of_daily_backups_keeps_a_week_and_the_last_of_four_weeks_and_six_months() {
+    let host = Host::new();
+    for day in 1..=365 {
+        host.back_up(day * DAY_SECS, 7);
+    }
+    let kept: Vec<u64> =
+        host.catalog().backups.values().map(|it| it.manifest.at.0 / 1000 / DAY_SECS).collect();
+    assert_eq!(kept, [209, 239, 269, 299, 329, 342, 349, 356, 359, 360, 361, 362, 363, 364, 365]);
+}
+
+#[test]
+fn empty_mount_point_is_no_place_for_a_later_backup() {
+    let host = Host::new();
+    host.back_up(1, 7);
+    fs::remove_dir_all(host.root.path().join(VAULT)).unwrap();
+    let create = |starts_afresh| {
+        host.backups("data")
+            .create(BackupRequest { starts_afresh, ..request(2) }, &mut |_| {})
+            .map(drop)
+    };
+    assert!(create(false).unwrap_err().to_string().contains("mount their volume"));
+    create(true).unwrap();
+}
+
+#[test]
+fn trial_restore_is_weekly_and_finds_a_backup_that_cannot_be_restored() {
+    let host = Host::new();
+    let mut store = CandleStore::open(&host.path(STORE)).unwrap();
+    (0..5).for_each(|_| add_minute(&mut store));
+    host.add_table_file(b"trades", 1);
+    let mut manifest = host.back_up(10, 7).manifest;
+    let on_day = |manifest: &Manifest, day| {
+        host.backups("data").try_restore(manifest, WallTime(day * DAY_SECS * 1000), &mut |_| {})
+    };
+    on_day(&manifest, 1).unwrap();
+    manifest.files.retain(|it| it.path != format!("{STORE}-wal"));
+    on_day(&manifest, 7).unwrap();
+    assert!(on_day(&manifest, 8).unwrap_err().to_string().contains(STORE));
+    assert!(!host.path(".backup/trial").exists());
+}
+
+#[test]
+fn damage_that_only_an_older_backup_has_is_found() {
+    let host = Host::new();
+    let older = host.back_up(1, 7).manifest;
+    host.write("queue/00000000000000000000.seg", b"later events");
+    let newest = host.back_up(2, 7).manifest;
+    host.backups("data").verify_older(&newest, &mut |_| {}).unwrap();
+    fs::write(host.chunk(&older, "queue/00000000000000000000.seg"), b"damaged").unwrap();
+    let error = host.backups("data").verify_older(&newest, &mut |_| {}).unwrap_err();
+    assert!(error.to_string().contains(&older.name()), "{error}");
+}

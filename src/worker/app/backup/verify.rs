@@ -78,11 +78,8 @@ impl Backups {
             damaged.iter().flat_map(|it| it.chunks.iter().copied()).collect();
         if manifest.at == last {
             let damaged_files = damaged.len() as u64;
-            record = BackupRecord {
-                verified_at: Some(now),
-                damaged_files,
-                ..BackupRecord::of(manifest)
-            };
+            record =
+                BackupRecord { verified_at: Some(now), damaged_files, ..self.record_of(manifest) };
         }
         record.damaged_chunks.extend(chunks);
         record.save(&self.data_folder).map(|()| true)

@@ -2,8 +2,10 @@
 
 use super::WorkerSettings;
 use crate::app::assignment::KnownAssignment;
+use crate::app::backup::Destination;
 use crate::ingest::model::{Source, VenueId};
 use crate::ingest::settings::VenueSettings;
+use crate::replication::access::UNDECLARED_REGION;
 use crate::replication::outlets::{Outlet, OutletKind};
 use crate::tiers::sources::{SourceChanges, SourceSet};
 use crate::tiers::symbol_map::SymbolMap;
@@ -138,8 +140,27 @@ impl WorkerSettings {
         let tables = self.bucket.iter().map(|it| it.outlet(OutletKind::Tables));
         brokers
             .chain(tables)
-            .chain(self.backup.destination.iter().map(|it| it.outlet(&self.region)))
+            .chain(self.backup.destination.iter().map(|it| self.backup_outlet(it)))
             .collect()
+    }
+
+    /// Describes where backups go. A folder is on this host, unless it is declared to be elsewhere.
+    pub fn backup_outlet(&self, destination: &Destination) -> Outlet {
+        let is_configured = self.backup.destination.as_ref() == Some(destination);
+        destination.outlet(
+            self.backup.folder_region.as_ref().filter(|_| is_configured).unwrap_or(&self.region),
+        )
+    }
+
+    /// Returns whether residency allows backups that no user has asked for. All hosts may have mounted one volume, so a
+    /// folder must be declared to be in this region.
+    pub fn may_schedule_backups_to(
+        &self,
+        to: &Destination,
+        known: Option<&KnownAssignment>,
+    ) -> bool {
+        let region = self.backup.folder_region.clone().unwrap_or(UNDECLARED_REGION.into());
+        self.may_copy_folder_to(&to.outlet(&region), known)
     }
 
     /// Returns whether residency allows the whole data folder in an outlet.

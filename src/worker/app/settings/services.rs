@@ -75,7 +75,12 @@ pub(super) fn backup(r: &Reader, base: &Path, own: Option<&RegionName>) -> Backu
     }
     let keep = r.count("keep").example("7");
     let keep = keep.check(|it| (*it == 0).then(|| "must be at least 1".to_owned()));
+    let folder_region = r.string("region").example("us-east-1").optional().map(RegionName::from);
+    if folder_region.is_some() && bucket.is_some() {
+        r.problem("region", "applies only to `folder`; a bucket has `s3.region`", "");
+    }
     BackupSettings {
+        folder_region,
         destination: folder.map(Destination::Folder).or(bucket.map(Destination::Bucket)),
         keep: usize::try_from(keep.default(7)).unwrap_or(usize::MAX),
     }

@@ -12,6 +12,9 @@
 mod checksums;
 mod examination;
 mod recovery;
+mod shrinking;
+
+use shrinking::{enable_shrinking, shrink};
 
 pub use checksums::Checksummed;
 
@@ -188,6 +191,7 @@ impl<T: TierTables> SqliteStore<T> {
         // Without this option, SQLite plans a statement again for each new parameter value, which takes a third of a
         // write's time.
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
+        enable_shrinking(&db)?;
         // With NORMAL, a power loss may lose the last transactions but never corrupts the file.
         db.execute_batch("PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;")?;
         // On macOS, a plain fsync leaves the data in the drive's cache.
@@ -364,6 +368,7 @@ impl<T: TierTables> Store for SqliteStore<T> {
 
     fn try_sync(&self) -> Result<bool, StoreError> {
         let read = |row: &rusqlite::Row<'_>| Ok((row.get(0)?, row.get(1)?, row.get(2)?));
+        shrink(&self.db).map_err(|source| self.classify_error(source))?;
         // A passive checkpoint does not wait for readers or writers, and syncs the file once it has copied every page.
         let done: rusqlite::Result<(i64, i64, i64)> =
             self.db.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], read);

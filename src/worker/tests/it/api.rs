@@ -3,6 +3,7 @@
 mod breaks;
 mod contradictions;
 mod factors;
+mod failed_reads;
 mod fetches;
 mod imports;
 mod kept_hours;

@@ -211,7 +211,7 @@ pub async fn add_back_after_a_long_absence() -> TestWorkers {
 }
 
 #[tokio::test(start_paused = true)]
-async fn long_absence_is_served_as_not_recorded_in_every_region_and_is_not_fetched() {
+async fn long_absence_is_served_as_not_recorded_in_every_region_and_is_not_repaired() {
     let lab = add_back_after_a_long_absence().await;
     for region in REGIONS {
         for ids in stored(&lab, region).await {

@@ -6,6 +6,7 @@
 //!
 //! Invariant: only the tables say what is done. A restart or a failover therefore loses at most one round.
 
+mod absences;
 mod doubts;
 mod holder;
 mod needs;

@@ -54,6 +54,21 @@ impl PendingLosses {
 }
 
 impl TableReplica {
+    /// Returns a file and its table, if a version has already given the file up.
+    pub async fn marked_lost(&self, path: &str) -> Result<Option<(String, DataFile)>, StoreError> {
+        let Some(wanted) = DataFile::from_path(path) else { return Ok(None) };
+        let found = self.copier.versions.run_query(move |store| {
+            for table in store.tables()? {
+                let mut lost = store.lost_files_of(&table, &wanted.date)?.into_iter();
+                if let Some(kept) = lost.find(|it| it.file.hash == wanted.hash) {
+                    return Ok(Some((table, kept.file)));
+                }
+            }
+            Ok(None)
+        });
+        found.await
+    }
+
     /// Confirms that no region has the file at `path`, relative to its table. [`PendingLosses::add`] then marks it as
     /// lost.
     ///

@@ -6,6 +6,7 @@
 
 mod revisions;
 
+use super::retention::{CandleArchive, DEFAULT_RETENTION, is_archived};
 use crate::ingest::feed::FeedEvent;
 use crate::ingest::history::TradeHistory;
 use crate::ingest::ids::IdSet;
@@ -32,7 +33,7 @@ use crate::tiers::warm::isolated_writer;
 use crate::tiers::warm::reconcile::{self, CandleMergeInput, MinuteMerge};
 use async_trait::async_trait;
 use cryptorun_client::session::state::ClockState;
-use cryptorun_core::types::position::Hash;
+use cryptorun_core::model::reconcile::Order;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
@@ -70,6 +71,7 @@ impl From<FeederError> for TierError {
 }
 
 pub struct Feeder {
+    archive: Option<Arc<dyn CandleArchive>>,
     consumer: Consumer,
     sources: ScopeSources,
     settings: CandleSettings,
@@ -108,6 +110,7 @@ impl Feeder {
         clock: Box<dyn Fn() -> ClockState + Send + Sync>,
     ) -> Self {
         Self {
+            archive: None,
             consumer,
             sources,
             settings: CandleSettings::default(),
@@ -216,9 +219,17 @@ impl Feeder {
         Ok(proofs)
     }
 
+    /// Gives the scope a default retention for the candles that `archive` has.
+    #[must_use]
+    pub fn with_archive(self, archive: Option<Arc<dyn CandleArchive>>) -> Self {
+        Self { archive, ..self }
+    }
+
     /// Advances the next record's expiry time by one step, if the retention allows it.
     async fn advance_expiry(&mut self) -> Result<(), FeederError> {
-        let Some(due) = self.prover.retention_cutoff() else { return Ok(()) };
+        let default = self.archive.clone().zip(self.prover.default_cutoff(DEFAULT_RETENTION));
+        let (archive, default_due) = default.unzip();
+        let Some(due) = self.prover.retention_cutoff().or(default_due) else { return Ok(()) };
         let done = match self.prover.proofs().expired_before().0 {
             0 => {
                 self.stored.query(|store| store.time_span()).await?.map_or(due.0, |it| it.0 / 1000)
@@ -226,7 +237,14 @@ impl Feeder {
             done => done,
         };
         let next = (done / EXPIRY_STEP_MS + 1) * EXPIRY_STEP_MS;
-        if next <= due.0 {
+        let step = WallTime(done)..WallTime(next);
+        let is_due = match archive {
+            _ if next > due.0 => false,
+            // A fault of the cold store must not stop the candles.
+            Some(archive) => is_archived(&*archive, &self.stored, step).await.unwrap_or(false),
+            None => true,
+        };
+        if is_due {
             self.prover.expire_before(WallTime(next));
         }
         Ok(())
@@ -374,21 +392,14 @@ impl ForkMerger<CandleMergeInput> for Feeder {
         &self,
         context: &ScopeContext,
         others: Vec<RegionName>,
-        reviewed_digest: Hash,
+        order: Order,
     ) -> BoxFuture<'static, Result<CandleMergeInput, TierError>> {
         let (sink, regions) = (context.sink.clone(), Arc::clone(&context.regions));
         let (stored, history) = (self.stored.clone(), Arc::clone(&self.history));
         let clock = Arc::clone(&context.platform.clock);
         Box::pin(async move {
             let gathered = forks::gather(&sink, &regions, &others).await;
-            reconcile::prepare_merge_input(
-                gathered,
-                &stored,
-                reviewed_digest,
-                &*history,
-                clock.wall(),
-            )
-            .await
+            reconcile::prepare_merge_input(gathered, &stored, order, &*history, clock.wall()).await
         })
     }
 

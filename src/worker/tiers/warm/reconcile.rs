@@ -1,21 +1,21 @@
 //! Merges the forks of all member regions into a warm scope's current candles.
 //!
 //! `candle/union.rs` decides each row's outcome from the rows alone, and planning a merge changes nothing. The holder
-//! merges when the cluster directs it to, only for the forks that a user reviewed, and writes the changes under its own
+//! merges when the cluster directs it to, only for the forks that the order names, and writes the changes under its own
 //! token.
 
 use crate::ingest::history::TradeHistory;
 use crate::ingest::model::Source;
 use crate::ingest::series::in_series_of;
 use crate::replication::forks::FetchedForks;
-use crate::scope::tier::TierError;
+use crate::scope::tier::{TierError, UNCONFIRMED_FORK};
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::warm::batch::CandleBatch;
 use crate::tiers::warm::candle::{Candle, UnionResult, build_candle, merge_candles};
 use crate::tiers::warm::candles::CandleStoreHandle;
 use crate::tiers::warm::feeder::FeederError;
 use bytes::Bytes;
-use cryptorun_core::types::position::Hash;
+use cryptorun_core::model::reconcile::Order;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
@@ -60,16 +60,17 @@ pub struct CandleMergeInput {
 pub async fn prepare_merge_input(
     gathered: FetchedForks,
     stored: &CandleStoreHandle,
-    reviewed_digest: Hash,
+    order: Order,
     history: &dyn TradeHistory,
     now: WallTime,
 ) -> Result<CandleMergeInput, TierError> {
-    let prepared = CandleMergeInput::from(decode_fork_candles(
-        &gathered.into_reviewed_records(reviewed_digest)?,
-    ));
+    let prepared =
+        CandleMergeInput::from(decode_fork_candles(&gathered.into_reviewed_records(order.forks)?));
     let minutes =
         plan_minute_merges(stored, &prepared, |_| None).await.map_err(FeederError::from)?;
-    let open = minutes.iter().filter_map(|minute| minute.outcome.quarantined.first());
+    let open = minutes.iter().filter_map(|MinuteMerge { outcome, .. }| {
+        outcome.quarantined.first().or(outcome.merged.as_ref().filter(|_| order.is_automatic))
+    });
     let open: Vec<&Candle> = open.take(VENUE_MINUTES_MAX).collect();
     if let Some(end_us) = open.iter().map(|row| row.end_us()).max() {
         let left = Duration::from_micros(end_us.saturating_sub(now.0.saturating_mul(1000)));
@@ -83,7 +84,20 @@ pub async fn prepare_merge_input(
             from_venue.insert(row.key(), whole);
         }
     }
-    Ok(CandleMergeInput { from_venue, ..prepared })
+    let input = CandleMergeInput { from_venue, ..prepared };
+    if order.is_automatic {
+        let is_confirmed = |MinuteMerge { outcome, .. }: &MinuteMerge| {
+            let of_venue =
+                |it: &Candle| input.from_venue.get(&it.key()).is_some_and(|all| all.includes(it));
+            outcome.quarantined.is_empty() && outcome.merged.as_ref().is_none_or(of_venue)
+        };
+        let minutes =
+            plan_minute_merges(stored, &input, |_| None).await.map_err(FeederError::from)?;
+        if !minutes.iter().all(is_confirmed) {
+            return Err(TierError::Data(UNCONFIRMED_FORK.into()));
+        }
+    }
+    Ok(input)
 }
 
 /// Builds the candle of a row's minute from the venue's history.

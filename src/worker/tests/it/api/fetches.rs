@@ -15,13 +15,16 @@ use cryptorun_platform::clock::TokioClock;
 use cryptorun_platform::net::Peer;
 use cryptorun_platform::web::Web;
 use cryptorun_worker::api::{WorkerApi, api_routes};
+use cryptorun_worker::ingest::feed::{Fact, FeedEvent};
 use cryptorun_worker::ingest::history::VenueHistory;
-use cryptorun_worker::ingest::model::VenueId;
+use cryptorun_worker::ingest::model::{IdRange, Side, Trade, VenueId};
 use cryptorun_worker::ingest::rest::RestClient;
 use cryptorun_worker::ingest::settings::VenueSettings;
 use cryptorun_worker::testkit::api::{api_of, user};
 use cryptorun_worker::testkit::fixtures::user_table;
-use cryptorun_worker::testkit::{EAST, EU, REGIONS, START_MS, TestWorkers, WEST, cold, warm};
+use cryptorun_worker::testkit::{
+    EAST, EU, REGIONS, START_MS, TestWorkers, WEST, cold, source, warm,
+};
 use cryptorun_worker::tiers::cold::{EXTERNAL, TRADES};
 use hyper::{Request, Response};
 use serde_json::{Value, json};
@@ -41,6 +44,8 @@ struct Kraken {
     started_at: Instant,
     requests: Mutex<Vec<(Instant, String)>>,
     is_throttling: Mutex<bool>,
+    /// The history of SOL/USD.
+    listed: Mutex<Vec<Trade>>,
 }
 
 /// Returns the close of the mock's candle, or `None` if it is a filler.
@@ -78,6 +83,19 @@ impl Web for Kraken {
             "/0/public/Trades" if query.contains("XBT") => {
                 json!({"error": ["EService:Unavailable"]})
             }
+            "/0/public/Trades" if query.contains("SOL") => {
+                let listed = self.listed.lock().unwrap();
+                let page = listed.iter().filter(|it| it.at_us * 1000 > number("since="));
+                let text =
+                    |units, scale| format!("{}", units as f64 / 10_f64.powi(i32::from(scale)));
+                let row = |it: &Trade| {
+                    let (price, qty) = (text(it.price, it.price_scale), text(it.qty, it.qty_scale));
+                    let side = if it.taker == Side::Buy { "b" } else { "s" };
+                    json!([price, qty, it.at_us as f64 / 1e6, side, "l", "", it.id])
+                };
+                let last = listed.last().unwrap().at_us * 1000;
+                json!({"result": {"X": page.map(row).collect::<Value>(), "last": last}})
+            }
             "/0/public/Trades" => {
                 let first = (number("since=") / 1_000_000_000 + 1).saturating_sub(FIRST_TRADE_S);
                 let row = |id| json!(["1.5", "2", FIRST_TRADE_S + id, "b", "l", "", id]);
@@ -102,8 +120,9 @@ struct Lab {
 impl Lab {
     /// Starts workers that follow BTC/USD, with `EAST` as the holder.
     async fn start(regions: &[&'static str]) -> Self {
-        let (requests, is_throttling) = Default::default();
-        let kraken = Arc::new(Kraken { started_at: Instant::now(), requests, is_throttling });
+        let (requests, is_throttling, listed) = Default::default();
+        let kraken =
+            Arc::new(Kraken { started_at: Instant::now(), requests, is_throttling, listed });
         let adapter = VenueSettings::of(VenueId::Kraken).adapter();
         let clock = Arc::new(TokioClock::new(WallTime(START_MS)));
         let rest =
@@ -398,6 +417,35 @@ async fn requested_trades_continue_under_the_next_holder() {
         .run_query_blocking(|it| it.ids(TRADES))
         .unwrap();
     assert_eq!(ids["kraken:XRP/USD"], cryptorun_worker::ingest::ids::IdSet::span(500, 12_344));
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_absence_of_a_pair_is_fetched_into_the_tables_once() {
+    const SOL: &str = "SOL/USD";
+    let lab = Lab::start(&REGIONS).await;
+    let workers = &lab.workers;
+    for (followed, seconds) in [(&[BTC, SOL][..], 30), (&[BTC], 190)] {
+        crate::assignment::assign_all(workers, followed);
+        workers.run(seconds, &[BTC, SOL]).await;
+    }
+    crate::assignment::assign_all(workers, &[BTC, SOL]);
+    let issued = || {
+        let all = workers.state().venue_trades.clone();
+        all.into_iter().filter(|it| it.source == source(SOL)).collect::<Vec<_>>()
+    };
+    let last_logged = workers.site(EU).shared.hot.ledger().received(&source(SOL)).last().unwrap();
+    let ids = IdRange { first: last_logged + 1, last: issued().last().unwrap().id };
+    let absence = FeedEvent::Evidence { source: source(SOL), fact: Fact::NotRecorded(ids) };
+    workers.state().send(EU, absence);
+    for _ in 0..150 {
+        workers.run(1, &[BTC, SOL]).await;
+        *lab.kraken.listed.lock().unwrap() = issued();
+    }
+    let versions = workers.site(WEST).tables().copier.versions.clone();
+    let stored = versions.run_query_blocking(|it| it.ids(TRADES)).unwrap();
+    let fetches = lab.call(EAST, "GET", "fetches", &Value::Null).await.1;
+    assert!(stored["kraken:SOL/USD"].contains_all(ids), "{ids:?} {stored:?} {fetches}");
+    assert_eq!((fetches.as_array().unwrap().len(), &fetches[0]["state"]), (1, &json!("done")));
 }
 
 #[tokio::test(start_paused = true)]

@@ -104,7 +104,8 @@ async fn forked_candles_are_merged_with_their_spans_and_their_import() {
     let found =
         forks::gather(&west.handle(&cold()).sink, &west.shared.regions, &[EAST.into()]).await;
     for id in [1, 2] {
-        lab.state().merge_order = Some((cold(), Order { id, forks: digest(&found.forks) }));
+        lab.state().merge_order =
+            Some((cold(), Order { id, forks: digest(&found.forks), is_automatic: false }));
         lab.run(15, &[]).await;
         for region in REGIONS {
             let copier = lab.site(region).tables().copier.clone();

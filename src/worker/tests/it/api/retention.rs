@@ -80,3 +80,24 @@ async fn expired_days_leave_the_tables_and_can_be_imported_again() {
     lab.run(30, &[BTC]).await;
     assert_eq!(trades(&lab).await.rows[0].id, Some(1));
 }
+
+#[tokio::test(start_paused = true)]
+async fn warm_candles_expire_by_default_only_if_the_tables_have_them() {
+    for is_archived in [true, false] {
+        let lab = TestWorkers::start_three_with_hourly_scrub([BTC; 3]);
+        if !is_archived {
+            lab.state().retention.insert(cold(), Millis::days(2));
+        }
+        lab.run(5 * 60, &[BTC]).await;
+        let oldest = || {
+            let store = lab.site(WEST).candles().clone();
+            store.query_blocking(|it| it.candles(&source(BTC), 0, u64::MAX, 1)).unwrap()[0].open_us
+                / 1000
+        };
+        for (days, is_due) in [(29, false), (2, true)] {
+            tokio::time::advance(Duration::from_secs(days * 24 * 3600)).await;
+            lab.run(120, &[BTC]).await;
+            assert_eq!(oldest() > START_MS, is_due && is_archived, "{days} {is_archived}");
+        }
+    }
+}

@@ -75,8 +75,15 @@ async fn forked_import_is_merged_with_candles_and_can_be_reverted() {
     lab.restart(EAST, BTC, |_| {}).await;
     lab.run(3, &[]).await;
 
-    for (id, gained) in [(1, 50), (2, 0)] {
-        lab.state().merge_order = Some((cold(), Order { id, forks: digest(&reported) }));
+    lab.state().merge_order =
+        Some((cold(), Order { id: 1, forks: digest(&reported), is_automatic: true }));
+    lab.run(15, &[]).await;
+    let end = report(&lab, WEST).await.carried.unwrap().end;
+    assert!(matches!(end, End::Failed { .. }), "no venue confirms an import: {end}");
+
+    for (id, gained) in [(2, 50), (3, 0)] {
+        lab.state().merge_order =
+            Some((cold(), Order { id, forks: digest(&reported), is_automatic: false }));
         lab.run(15, &[]).await;
         let end = report(&lab, WEST).await.carried.unwrap().end;
         assert!(matches!(end, End::Settled { trades, .. } if trades == gained), "{end}");
@@ -89,7 +96,8 @@ async fn forked_import_is_merged_with_candles_and_can_be_reverted() {
     assert_eq!(count_trades(&lab, EU).await, (0, 0));
 
     // Merging the forks again does not restore the trades of the reverted import.
-    lab.state().merge_order = Some((cold(), Order { id: 3, forks: digest(&reported) }));
+    lab.state().merge_order =
+        Some((cold(), Order { id: 4, forks: digest(&reported), is_automatic: false }));
     lab.run(15, &[]).await;
     assert_eq!(count_trades(&lab, EU).await, (0, 0));
 }

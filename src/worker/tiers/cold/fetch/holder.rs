@@ -106,6 +106,12 @@ impl Holder {
     async fn run_round(&self, state: &mut EpochState) -> Result<Duration, BatchImportError> {
         let board = &self.scope.copier.fetches.running;
         let mut fetches = self.open_fetches().await?;
+        if fetches.iter().all(|it| it.key == LOOKBACK) && self.begin_absence().await? {
+            fetches = self.open_fetches().await?;
+        }
+        fetches.sort_by_key(|it| {
+            it.key != LOOKBACK && it.note.as_ref().is_some_and(|it| it.by == BY_HOLDER)
+        });
         state.progress.retain(|key, _| fetches.iter().any(|it| it.key == *key));
         lock(board).retain(|key, _| state.progress.contains_key(key));
         if fetches.is_empty() {
@@ -241,11 +247,24 @@ impl Holder {
             return Ok(note.clone());
         }
         let note = note_of(&format_import_id(self.random.next_u64()), BY_HOLDER, plan);
+        self.audit(&note).await?;
+        Ok(new_lookback.insert(note).clone())
+    }
+
+    /// Begins the fetch of a pair's absence. Returns `false` if none is due.
+    async fn begin_absence(&self) -> Result<bool, BatchImportError> {
+        let records = self.scope.records().await.map_err(WriterError::from)?;
+        let note = super::absences::next_absence(&self.scope, &records).await;
+        let Some(note) = note.map_err(WriterError::from)? else { return Ok(false) };
+        self.audit(&note).await?;
+        self.submit_patiently(|| ImportJob::Note(note.clone())).await.map(|_| true)
+    }
+
+    async fn audit(&self, note: &ImportNote) -> Result<(), BatchImportError> {
         let (scope, detail) =
             (self.scope.sink.scope().clone(), format!("{} {}", note.id, note.name));
         let act = DataAct { scope, action: IMPORT.to_owned(), by: note.by.clone(), detail };
-        self.client.audit(&act).await.map_err(BatchImportError::AuditFailed)?;
-        Ok(new_lookback.insert(note).clone())
+        self.client.audit(&act).await.map_err(BatchImportError::AuditFailed)
     }
 
     /// Repeats a job while the writer is busy or no second region is reachable, so that its rows are fetched only once.

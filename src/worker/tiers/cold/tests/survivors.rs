@@ -69,7 +69,8 @@ async fn merge(lab: &TestWorkers) {
     let east = lab.site(EAST);
     let found =
         forks::gather(&east.handle(&cold()).sink, &east.shared.regions, &[WEST.into()]).await;
-    lab.state().merge_order = Some((cold(), Order { id: 1, forks: digest(&found.forks) }));
+    lab.state().merge_order =
+        Some((cold(), Order { id: 1, forks: digest(&found.forks), is_automatic: false }));
     lab.run(15, &[]).await;
     let now = lab.now();
     lab.state().merged_at = Some(now);

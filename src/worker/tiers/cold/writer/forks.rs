@@ -8,7 +8,7 @@ use super::{TableWriter, WriterError, WriterState, contains, to_id_spans, write_
 use crate::ingest::ids::IdSet;
 use crate::replication::forks;
 use crate::scope::ScopeContext;
-use crate::scope::tier::{ForkMergeResult, ForkMerger, TierError};
+use crate::scope::tier::{ForkMergeResult, ForkMerger, TierError, UNCONFIRMED_FORK};
 use crate::tiers::cold::copier::{Copier, MissingFile};
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::import::{BatchImportError, CandleBatch};
@@ -23,7 +23,7 @@ use cryptorun_archive::imports::ImportPhase;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::tables::external;
 use cryptorun_archive::tables::trades::TableTrade;
-use cryptorun_core::types::position::Hash;
+use cryptorun_core::model::reconcile::Order;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::token::Token;
@@ -54,18 +54,26 @@ impl ForkMerger<Vec<ForkedVersion>> for TableWriter {
         &self,
         parts: &ScopeContext,
         others: Vec<RegionName>,
-        forks_digest: Hash,
+        order: Order,
     ) -> BoxFuture<'static, Result<Vec<ForkedVersion>, TierError>> {
         let (sink, copier) = (parts.sink.clone(), Arc::clone(&self.copier));
         let known = self.writing.as_ref().map(|writing| writing.ids.clone()).unwrap_or_default();
         Box::pin(async move {
             let fetched = forks::gather(&sink, &copier.regions, &others).await;
-            let records = fetched.into_reviewed_records(forks_digest)?;
+            let records = fetched.into_reviewed_records(order.forks)?;
             let imports = copier.versions.run_query(|store| store.imports()).await;
             let imports = imports.map_err(WriterError::from)?.into_iter();
             let reverted = imports.filter(|it| it.reverted_by.is_some()).map(|it| it.id).collect();
             let mut found = Vec::new();
             for (region, mut entry, lacking) in count_lacking_rows(&known, reverted, &records) {
+                // Missing live trades are fetched from the venue anyway, after which the fork adds nothing.
+                let is_from_venue = match &entry.version.notes.import {
+                    Some(note) => note.kind.is_some_and(|it| it.is_run_by_holder()),
+                    None => lacking.is_none_or(|rows| rows == 0),
+                };
+                if order.is_automatic && !is_from_venue {
+                    return Err(TierError::Data(UNCONFIRMED_FORK.into()));
+                }
                 // `known` has no spans of external candles, so all of their files are read and compared.
                 entry.version.files.retain(|_| lacking.is_some_and(|rows| rows > 0));
                 let wanted = entry

@@ -85,7 +85,7 @@ impl Candle {
     }
 
     /// Returns whether this candle has all trades of `other`, with consistent values.
-    fn includes(&self, other: &Self) -> bool {
+    pub fn includes(&self, other: &Self) -> bool {
         let Some((own, theirs, here, there)) = self.align_with(other) else { return false };
         match (count_missing(&theirs, &own), count_missing(&own, &theirs)) {
             (0, 0) => here.has_same_numbers(&there),
