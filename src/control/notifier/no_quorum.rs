@@ -9,7 +9,7 @@
 
 use crate::service::{Service, every_node};
 use crate::views::{diagnoses, is_quorum_loss_pageable};
-use cryptorun_core::controller::incident::{has_unpaged_effects, incidents};
+use cryptorun_core::controller::incident::{Tracker, has_unpaged_effects, incidents};
 use cryptorun_core::machine::notify::incidents::{incident_page, resolution_notice};
 use cryptorun_core::model::incident::{IncidentRecord, OpenIncident};
 use cryptorun_core::model::notify::Notice;
@@ -64,6 +64,8 @@ pub(super) async fn run(service: &Service) {
         tokio::time::sleep(POLL_INTERVAL).await;
         let new = || Some(OpenPage::new(service, confirmed_quorum_loss(service)?));
         let Some(mut page) = saved.take().or_else(new) else { continue };
+        // This page covers all effects, so they get their time to recover once the quorum is back.
+        *lock(&service.state.incident_tracker) = Tracker::default();
         page_until_recovered(service, &mut page).await;
         let OpenPage { record, paged, is_cluster_wide } = &page;
         let resolution = page.with_key(resolution_notice(record, now(service)));
