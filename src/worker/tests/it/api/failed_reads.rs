@@ -19,7 +19,7 @@ async fn unreadable_file_fails_a_read_and_a_wrong_request_does_not() {
     assert_eq!(status("/v1/data/trades?since=soon").await, 400);
     assert_eq!(failures(), None);
 
-    for date in site.disk.list(table).unwrap().iter().filter(|it| it.starts_with("date=")) {
+    for date in site.disk.list_dirs(table).unwrap().iter().filter(|it| it.starts_with("date=")) {
         for file in site.disk.list(&table.join(date)).unwrap() {
             site.disk.corrupt(&table.join(date).join(file), Vec::clear).unwrap();
         }
