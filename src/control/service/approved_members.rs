@@ -10,17 +10,21 @@ use cryptorun_core::model::users::Actor;
 use cryptorun_core::wire::AddMemberRequest;
 use std::time::Duration;
 
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Service {
     pub(crate) async fn carry_out_member_changes(&self) {
+        let mut changes = self.log().last_change();
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
             let pending = self.read_machine(|machine, _| {
                 let all = machine.pending_node_changes();
                 all.map(|(rule, change)| (rule.id, rule.requester.clone(), change))
                     .collect::<Vec<_>>()
             });
+            if pending.is_empty() {
+                let Ok(()) = changes.changed().await else { return };
+                continue;
+            }
             for (rule, by, change) in pending {
                 if self.require_leader().is_ok()
                     && let Err(error) = self.carry_out(by, change).await
@@ -28,6 +32,7 @@ impl Service {
                     tracing::warn!(%rule, %error, "cannot carry out an approved change of the members yet");
                 }
             }
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 

@@ -28,7 +28,7 @@ pub struct BackupState {
     pub failure: Option<String>,
 }
 
-/// What the cluster knows of a scope's backups. It outlasts the sessions of the workers that took them.
+/// The cluster's record of a scope's backups. It outlasts the sessions of the workers that took them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScopeBackups {
     pub regions: BTreeMap<RegionName, BackupState>,

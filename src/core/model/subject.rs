@@ -1,4 +1,4 @@
-//! What an incident is about.
+//! The subjects of incidents.
 
 use crate::model::config::market::VENUES;
 use crate::model::promotion::PromotionId;

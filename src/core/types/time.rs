@@ -224,6 +224,9 @@ impl std::str::FromStr for Profile {
 /// ten times the state of three tiers and a year of promotions.
 pub const SNAPSHOT_CHUNKS: u64 = 100;
 
+/// An intermittent fault is past a time limit once it has lasted that long within this many times as long.
+pub const WINDOW_FACTOR: u64 = 3;
+
 /// The timings of leases and elections. [`Timing::check`] validates them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -49,11 +49,11 @@ impl ReadHealth {
     pub fn failures(&self, now: BootTime) -> Option<FailedReads> {
         let recent = lock(&self.0);
         let buckets = recent.buckets.iter().filter(|it| now - it.since < WINDOW);
+        let last_failure = buckets.clone().rfind(|it| it.failed > 0)?;
         let (failed, all) =
             buckets.fold((0, 0), |(failed, all), it| (failed + it.failed, all + it.all));
-        let last_failure = recent.buckets.iter().rfind(|it| it.failed > 0)?;
         let has_recovered = recent.buckets.back()?.since - last_failure.since >= RECOVERED_AFTER;
-        (failed > 0 && failed * FAILED_ONE_IN >= all && !has_recovered)
+        (failed * FAILED_ONE_IN >= all && !has_recovered)
             .then(|| FailedReads::new(failed, all, &recent.last_cause))
     }
 }

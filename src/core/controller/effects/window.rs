@@ -4,11 +4,10 @@
 
 use super::{Effect, EffectKind};
 use crate::model::scope::{Scope, ScopeId};
-use crate::types::time::Millis;
+use crate::types::time::{Millis, WINDOW_FACTOR};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-const WINDOW_FACTOR: u64 = 3;
 /// The window of the longest limit.
 const KEPT: Millis = Millis(WINDOW_FACTOR * super::REPAIR_TIME.0);
 

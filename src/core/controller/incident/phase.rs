@@ -7,7 +7,8 @@
 //!                                └──────────────────┘ an effect returns
 //! ```
 //!
-//! The log records the steps to `paged` and `ended`. An effect on a subject that is paged or recovering joins its page.
+//! A subject without an open page is pending. The log records the steps to `paged` and `ended`. An effect on a subject
+//! that is paged or recovering joins its page.
 
 use super::group::{Group, group_by_cause};
 use super::{LocalView, describe_groups, unpaged_effects};
@@ -29,8 +30,6 @@ const HOLD_MIN: Millis = Millis::secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// The subject has no open page.
-    Pending,
     Paged,
     /// The page is open, but wakes no further user unless an effect returns.
     Recovering {
@@ -41,10 +40,9 @@ pub enum Phase {
     },
 }
 
-/// What is measured about a subject at one moment.
+/// The measurement of a paged subject at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Signal {
-    PastLimit,
     Affected,
     /// No effect is present, but there is no evidence of a recovery yet.
     Unproven,
@@ -74,8 +72,6 @@ pub struct Assessment {
 impl Phase {
     fn next(self, signal: Signal, elapsed: Millis, hold: Millis) -> Self {
         let clear_for = match (self, signal) {
-            (_, Signal::PastLimit) => return Self::Paged,
-            (Self::Pending, _) => return Self::Pending,
             (_, Signal::Affected) => return Self::Paged,
             (Self::Paged, _) | (_, Signal::Unproven) => Millis::ZERO,
             (
@@ -141,10 +137,7 @@ pub fn assess(machine: &Machine, diagnoses: &[Diagnosis], local: &LocalView) -> 
     for incident in describe_groups(machine, &groups, local) {
         let is_due = match machine.open_incident(&incident.subject) {
             Some(record) => incident.scopes.iter().any(|it| !record.opening.scopes.contains(it)),
-            None => {
-                let signal = if incident.confirmed { Signal::PastLimit } else { Signal::Affected };
-                Phase::Pending.next(signal, Millis::ZERO, HOLD_MIN) == Phase::Paged
-            }
+            None => incident.confirmed,
         };
         if is_due && incident.severity == Severity::Page {
             commands.push(Command::OpenIncident(OpenIncident::of(&incident)));

@@ -4,6 +4,7 @@ use crate::machine::{ApplyContext, Machine};
 use crate::model::backup_state::ScopeBackups;
 use crate::model::scope::{Phase, Scope, Tier};
 use crate::types::region::RegionName;
+use std::borrow::Cow;
 
 impl Machine {
     /// Returns the scopes that have rows to back up.
@@ -12,27 +13,34 @@ impl Machine {
     }
 
     pub(in crate::machine) fn schedule_backups(&mut self, context: &mut ApplyContext) {
-        let changed = self.scopes_with_rows().filter_map(|scope| {
-            let backups = self.next_backups(scope);
-            (backups != scope.backups).then(|| (scope.id.clone(), backups))
-        });
-        for (id, backups) in changed.collect::<Vec<_>>() {
+        let changed = self
+            .scopes_with_rows()
+            .filter_map(|scope| Some((self.changed_backups(scope)?, scope.id.clone())));
+        for (backups, id) in changed.collect::<Vec<_>>() {
             self.change_scope(context, &id, |scope| scope.backups = backups);
         }
     }
 
-    fn next_backups(&self, scope: &Scope) -> ScopeBackups {
-        let known = |region: &RegionName| {
+    /// Returns a scope's new record of backups, if it differs from the present one.
+    fn changed_backups(&self, scope: &Scope) -> Option<ScopeBackups> {
+        let (before, now) = (&scope.backups, self.now());
+        let known = scope.policy.members.iter().filter_map(|region| {
             let reported = self.sink_of(region, &scope.id).map(|it| it.1.backup.as_ref());
-            Some((region.clone(), reported.unwrap_or(scope.backups.regions.get(region))?.clone()))
-        };
-        let regions = scope.policy.members.iter().filter_map(known).collect();
-        let (mut next, now) = (ScopeBackups { regions, ..Default::default() }, self.now());
-        if next.is_due(now.wall) {
-            next.due_since = scope.backups.due_since.or(Some(now.log));
-            next.ordered_from = self.best_copy_to_back_up(scope).cloned();
+            Some((region, reported.unwrap_or(before.regions.get(region))?))
+        });
+        let mut next = Cow::Borrowed(before);
+        if known.clone().count() != before.regions.len()
+            || known.clone().any(|(region, state)| before.regions.get(region) != Some(state))
+        {
+            next.to_mut().regions = known.map(|it| (it.0.clone(), it.1.clone())).collect();
         }
-        next
+        let due_since = before.due_since.or(Some(now.log)).filter(|_| next.is_due(now.wall));
+        let ordered_from = due_since.and_then(|_| self.best_copy_to_back_up(scope));
+        if (due_since, ordered_from) != (before.due_since, before.ordered_from.as_ref()) {
+            let next = next.to_mut();
+            (next.due_since, next.ordered_from) = (due_since, ordered_from.cloned());
+        }
+        matches!(next, Cow::Owned(_)).then(|| next.into_owned())
     }
 
     /// Prefers the holder's copy, because a restored cluster grants the scope to that region without a move.

@@ -3,10 +3,7 @@
 
 use crate::machine::Machine;
 use crate::model::scope::{Lapse, Phase, Scope};
-use crate::types::time::{LogTime, Millis};
-
-/// Lapses count within this many detection times.
-const WINDOW_FACTOR: u64 = 3;
+use crate::types::time::{LogTime, Millis, WINDOW_FACTOR};
 
 impl Machine {
     /// Returns the number and the total length of a holder's recent lapses, if they are several and together exceed the

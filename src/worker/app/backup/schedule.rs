@@ -40,8 +40,9 @@ impl BackupSchedule {
         loop {
             let (settings, has_destination) = (Arc::clone(&self.settings), self.has_destination);
             let read = move || backup_states(&settings, has_destination);
-            let mut states =
-                crate::run_blocking(&*self.reporter.spawn, read).await.unwrap_or_default();
+            let Some(mut states) = crate::run_blocking(&*self.reporter.spawn, read).await else {
+                return;
+            };
             if let Some((_, cause)) =
                 lock(failure).as_ref().filter(|it| it.0.elapsed() < FAILURE_KEPT)
             {
