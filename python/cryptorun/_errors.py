@@ -21,9 +21,9 @@ class Unavailable(Error):
 class Refused(Error):
     """The cluster refused the request. `name` identifies the problem, such as `unknown_symbol` or `not_allowed`."""
 
-    def __init__(self, status: int, name: str, detail: str) -> None:
-        super().__init__(status, name, detail)
-        self.status, self.name, self.detail = status, name, detail
+    def __init__(self, status: int, name: str, detail: str, retry_after_seconds: float = 0) -> None:
+        super().__init__(status, name, detail, retry_after_seconds)
+        self.status, self.name, self.detail, self.retry_after_seconds = status, name, detail, retry_after_seconds
 
     def __str__(self) -> str:
         return self.detail

@@ -106,6 +106,7 @@ def refusal(response: http.client.HTTPResponse) -> Refused:
     try:
         problem = json.loads(body)
         detail = "; ".join(filter(None, [problem["detail"], problem.get("hint")]))
-        return Refused(response.status, problem["type"].rpartition("/")[2], detail)
+        wait = float(response.getheader("Retry-After", "0"))
+        return Refused(response.status, problem["type"].rpartition("/")[2], detail, wait)
     except (ValueError, KeyError, TypeError):
         return Refused(response.status, "http", f"status {response.status}: {body.strip() or response.reason}")

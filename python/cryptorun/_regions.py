@@ -80,7 +80,7 @@ class Regions:
             raise_if_answered(errors or list(failures.values()))
             if time.monotonic() >= deadline:
                 raise self._unavailable(failures)
-            time.sleep(PAUSE_SECONDS)
+            pause(errors)
             if any(isinstance(it, TimeoutError) for it in errors):
                 silence_seconds *= 2
             self._list_workers(failures)
@@ -104,7 +104,7 @@ class Regions:
             raise_if_answered(list(failures.values()))
             if time.monotonic() >= deadline:
                 raise self._unavailable(failures)
-            time.sleep(PAUSE_SECONDS)
+            pause(list(failures.values()))
 
     def demote(self, worker: Worker) -> None:
         """Makes a worker that has failed the last one to be tried."""
@@ -143,6 +143,12 @@ class Regions:
 
     def _by_preference(self, workers: list[Worker]) -> list[Worker]:
         return sorted(workers, key=lambda it: it.region != self._preferred)
+
+
+def pause(errors: list[Exception]) -> None:
+    """Waits before the next round, at least as long as a busy server has asked."""
+    asked = [it.retry_after_seconds for it in errors if isinstance(it, Refused) and it.status == 429]
+    time.sleep(max([PAUSE_SECONDS, *asked]))
 
 
 def raise_if_answered(errors: list[Exception]) -> None:

@@ -26,10 +26,13 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
+use tokio::time::Instant;
 use transport::{Download, Events, Method, Reply, Request, SendError, Transport};
 
 /// Maximum number of redirects to follow. More means that nodes are redirecting to each other.
 const REDIRECTS_MAX: usize = 3;
+/// How long a request is repeated while a server asks for that. A worker frees a stalled reader's memory sooner.
+const BUSY_WAIT_MAX: Duration = Duration::from_secs(120);
 /// The default timeout of one attempt.
 pub const ATTEMPT: Duration = Duration::from_secs(10);
 
@@ -249,7 +252,7 @@ impl<E: From<ApiError>> Client<E> {
     {
         let mut tried = Vec::new();
         for endpoint in &self.endpoints {
-            match open(endpoint).await {
+            match while_busy(|| open(endpoint), |it| it.as_ref().err()).await {
                 Ok(Ok(opened)) => return Ok(opened),
                 Ok(Err(reply)) => match problem_of(&reply) {
                     problem if (400..429).contains(&problem.status) => {
@@ -273,7 +276,8 @@ impl<E: From<ApiError>> Client<E> {
                 endpoint: if at == endpoint { at.clone() } else { format!("{endpoint} → {at}") },
                 cause,
             };
-            let reply = match self.transport.send(&at, &request, self.attempt_timeout).await {
+            let send = || self.transport.send(&at, &request, self.attempt_timeout);
+            let reply = match while_busy(send, |it| Some(it)).await {
                 Ok(reply) => reply,
                 // A follower redirects to its old leader until it has noticed the loss.
                 Err(SendError::NotSent(cause)) if at != endpoint => {
@@ -310,6 +314,23 @@ impl<E: From<ApiError>> Client<E> {
         }
         let cause = format!("redirected more than {REDIRECTS_MAX} times, last to {at}");
         EndpointOutcome::Retryable(FailedEndpoint::new(endpoint, cause))
+    }
+}
+
+/// Repeats a request after the wait that a response with status 429 asks for.
+async fn while_busy<T, F: Future<Output = Result<T, SendError>>>(
+    send: impl Fn() -> F,
+    reply: fn(&T) -> Option<&Reply>,
+) -> Result<T, SendError> {
+    let deadline = Instant::now() + BUSY_WAIT_MAX;
+    loop {
+        let response = send().await?;
+        let busy = reply(&response).filter(|it| it.status == 429);
+        let wait = busy.and_then(|it| it.header("retry-after")?.parse().ok()).map(Duration::from_secs);
+        match wait.filter(|it| *it < deadline.saturating_duration_since(Instant::now())) {
+            Some(wait) => tokio::time::sleep(wait).await,
+            None => return Ok(response),
+        }
     }
 }
 

@@ -29,7 +29,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tracing::warn;
 
 pub use body::RequestBody;
-pub use serve::{Handler, HttpVersion, serve_http, serve_http_with_drain_timeout};
+pub use serve::{Disconnect, Handler, HttpVersion, serve_http, serve_http_with_drain_timeout};
 
 use crate::net::Peer;
 use crate::tls::{ServerStream, ServerTls};

@@ -22,14 +22,26 @@ pub use system::{
     time_since_boot, tune_process,
 };
 
-use rustix::process::Pid;
+use rustix::process::{Pid, Resource, Rlimit, getrlimit, setrlimit};
 use rustix::time::{ClockId, clock_gettime};
 use std::time::Duration;
+
+/// `OPEN_MAX`, the highest limit that every version of macOS accepts.
+const OPEN_FILES: u64 = 10_240;
 
 pub struct ProcessIds {
     pub pid: Pid,
     pub parent: Option<Pid>,
     pub group: Option<Pid>,
+}
+
+/// Raises the default limit of 256 or 1,024 open files, which a worker's readers alone could reach.
+fn allow_open_files() {
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    let wanted = maximum.map_or(OPEN_FILES, |it| it.min(OPEN_FILES));
+    if current.is_some_and(|it| it < wanted) {
+        let _ = setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum });
+    }
 }
 
 pub(crate) fn read_clock(id: ClockId) -> Duration {

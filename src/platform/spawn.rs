@@ -68,6 +68,16 @@ impl ThreadPool {
             .build()?;
         Ok(Self { handle: runtime.handle().clone(), runtime: Some(runtime) })
     }
+
+    /// Polls `future` as if on this pool, so that the pool gets the sockets and the tasks that it creates.
+    pub async fn run<T>(&self, future: impl Future<Output = T>) -> T {
+        let mut future = std::pin::pin!(future);
+        std::future::poll_fn(|context| {
+            let _entered = self.handle.enter();
+            future.as_mut().poll(context)
+        })
+        .await
+    }
 }
 
 impl Spawn for ThreadPool {

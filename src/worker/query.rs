@@ -3,6 +3,7 @@
 //! Table reads block, so they run off the runtime's thread. A result depends only on the warm scope's position and the
 //! table versions, so regions at the same position and versions return the same values.
 
+pub mod budget;
 pub(crate) mod cache;
 pub mod candles;
 pub mod factors;
@@ -16,6 +17,7 @@ pub mod provenance;
 pub mod read_health;
 pub mod reads;
 pub mod service_levels;
+pub mod shared_work;
 pub mod steps;
 pub mod timelines;
 pub mod worker_state;
@@ -39,6 +41,10 @@ pub enum QueryError {
     MissingTrade { of: Source, id: u64 },
     #[error("the tables can be read as of {0} at the earliest")]
     Expired(cryptorun_core::types::time::WallTime),
+    #[error(
+        "the worker has no memory for another read of yours; let one of them finish, and try again"
+    )]
+    Busy,
     #[error("the worker is stopping")]
     Stopped,
 }

@@ -62,7 +62,7 @@ impl Readers {
             }
             // The simulator stands in for the HTTP layer, which counts the reads.
             let outcome = if has(Fault::ReadsFail(id)) { Err("bad sector") } else { Ok(()) };
-            worker.shared.read_pool.health.record(worker.shared.platform.clock.boot(), outcome);
+            worker.shared.read_health.record(worker.shared.platform.clock.boot(), outcome);
             self.worker_seen_at.insert(id, world.now());
             for source in market::sources() {
                 if let Ok(Some(to_us)) =

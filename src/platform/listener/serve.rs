@@ -75,6 +75,25 @@ impl<A: Clone + Send + Sync + 'static> Handler<A> for Router {
     }
 }
 
+/// An extension of each request. Cancelling it closes the request's connection.
+#[derive(Clone, Default)]
+pub struct Disconnect(pub CancellationToken);
+
+/// Adds a connection's [`Disconnect`] to its requests.
+#[derive(Clone)]
+struct Disconnectable<H>(H, Disconnect);
+
+impl<A, H: Handler<A>> Handler<A> for Disconnectable<H> {
+    fn handle(
+        self,
+        mut request: Request<RequestBody>,
+        from: A,
+    ) -> impl Future<Output = Response> + Send + 'static {
+        request.extensions_mut().insert(self.1);
+        self.0.handle(request, from)
+    }
+}
+
 /// Reports the HTTP version that a connection negotiated.
 pub trait HttpVersion {
     fn is_http2(&self) -> bool;
@@ -115,7 +134,8 @@ pub async fn serve_http_with_drain_timeout<L>(
     let connections = TaskTracker::new();
     let abort = CancellationToken::new();
     while let Some((io, from)) = stop.run_until_cancelled(listener.accept()).await {
-        let (handler, stop, abort) = (handler.clone(), stop.clone(), abort.clone());
+        let (stop, abort) = (stop.clone(), abort.child_token());
+        let handler = Disconnectable(handler.clone(), Disconnect(abort.clone()));
         connections.spawn(async move {
             let serve = async {
                 match io.is_http2() {

@@ -26,6 +26,7 @@ pub fn oscillator_time() -> Duration {
 
 /// Replaces the system's defaults that do not suit a long-running process. A failure is harmless.
 pub fn tune_process() {
+    super::allow_open_files();
     // Transparent huge pages increase memory use by half without any speedup.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }

@@ -1,7 +1,7 @@
 //! The system calls of macOS.
 
 use super::{ProcessIds, read_clock};
-use rustix::process::{self, Resource, Rlimit, Signal};
+use rustix::process::{self, Signal};
 use rustix::time::ClockId;
 use std::fs::File;
 use std::io;
@@ -10,8 +10,6 @@ use std::process::Command;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-/// `OPEN_MAX`, the highest limit that every version of macOS accepts.
-const OPEN_FILES: u64 = 10_240;
 const PARENT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Unlike on Linux, this clock continues while the host sleeps.
@@ -25,13 +23,8 @@ pub fn oscillator_time() -> Duration {
     FIRST_READ.elapsed()
 }
 
-/// The default limit of 256 open files is too low for a worker's connections and table files.
 pub fn tune_process() {
-    let Rlimit { current, maximum } = process::getrlimit(Resource::Nofile);
-    let wanted = maximum.map_or(OPEN_FILES, |it| it.min(OPEN_FILES));
-    if current.is_some_and(|it| it < wanted) {
-        let _ = process::setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum });
-    }
+    super::allow_open_files();
 }
 
 pub fn boot_id() -> Option<String> {

@@ -29,7 +29,8 @@ pub(super) async fn coverage(
     headers: HeaderMap,
     Params(q): Params<CoverageQuery>,
 ) -> ApiResult<Response> {
-    let mut rows = api.coverage.report().await?;
+    let coverage = api.coverage.clone();
+    let mut rows = api.budget.in_turn(async move { Ok(coverage.report().await) }).await??;
     rows.retain(|(_, row)| api.may_read(&peer, &row.scope));
     let shown = rows.into_iter().map(|(source, row)| match api.may_send(&source, &peer) {
         true => row,

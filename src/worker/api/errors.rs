@@ -8,6 +8,8 @@ use axum::response::{IntoResponse, Response};
 use cryptorun_core::wire::Problem;
 use std::fmt::Display;
 
+const RETRY_AFTER_SECONDS: u32 = 2;
+
 pub(super) type ApiResult<T> = Result<T, ErrorResponse>;
 
 /// An error response. It is boxed because it is rare and large.
@@ -63,6 +65,9 @@ impl From<Problem> for ErrorResponse {
         }
         if needs_permit {
             response.extensions_mut().insert(super::deferred::NeedsPermit);
+        }
+        if code == StatusCode::TOO_MANY_REQUESTS {
+            response.headers_mut().insert(header::RETRY_AFTER, RETRY_AFTER_SECONDS.into());
         }
         let kind = HeaderValue::from_static("application/problem+json");
         response.headers_mut().insert(header::CONTENT_TYPE, kind);

@@ -3,6 +3,8 @@
 use super::{ApiResult, ErrorResponse, WorkerApi, problem};
 use axum::extract::rejection::ExtensionRejection;
 use axum::extract::{ConnectInfo, FromRequestParts, Query};
+use crate::query::budget::{ReadBudget, ReadSize};
+use axum::http::Method;
 use axum::http::request::Parts;
 use cryptorun_platform::net::Peer;
 use serde::de::DeserializeOwned;
@@ -22,7 +24,17 @@ impl FromRequestParts<WorkerApi> for ApiCall {
         api: &WorkerApi,
     ) -> Result<Self, Self::Rejection> {
         let ConnectInfo(peer) = ConnectInfo::from_request_parts(parts, api).await?;
-        Ok(Self { api: api.clone(), peer })
+        let mut api = api.clone();
+        api.worker.budget = api.budget_of(&peer, &parts.method);
+        Ok(Self { api, peer })
+    }
+}
+
+impl WorkerApi {
+    /// Returns a caller's access to the budget. A read counts as small until its handler knows its size.
+    pub(super) fn budget_of(&self, peer: &Peer, method: &Method) -> ReadBudget {
+        let size = if method == Method::POST { ReadSize::Large } else { ReadSize::Small };
+        self.budget.of(&peer.id.to_string(), size)
     }
 }
 

@@ -6,7 +6,6 @@ use super::{
 };
 use crate::ingest::decimal::render;
 use crate::ingest::model::{BookLevel, IdRange, Source, Symbol, UnknownVenue, VenueId};
-use crate::query::QueryError;
 use crate::tiers::coverage::to_id_span;
 use crate::tiers::hot::{
     self, CompareProgress, Comparison, ReceivedTrade, SourcedQuote, StreamView, Traffic,
@@ -40,11 +39,7 @@ pub(super) async fn trades(
     let limit = q.limit.unwrap_or(DEFAULT_ROW_LIMIT).min(ROWS_MAX);
     let mut view = readable_stream(&api, &peer, source, limit)?;
     if let Some(after) = q.after {
-        view = api
-            .hot
-            .read_with_evicted(&view.source, after, limit)
-            .await
-            .map_err(QueryError::from)?;
+        view = api.read_hot_trades(&view.source, after, limit).await?;
     }
     Ok(Json(describe_stream(&api, view)))
 }

@@ -295,7 +295,7 @@ async fn compare_with_stored<R: FileRows>(
         }
         Ok(Ok((groups, left_out)))
     };
-    api.run_on_read_pool(compare).await?.map_err(|(name, found)| {
+    api.budget.run(compare).await?.map_err(|(name, found)| {
         let is_readable =
             api.access.check_residency(cold.sink.scope(), api.access.region_of(peer)).is_ok();
         let text = if is_readable { found.to_string() } else { found.without_values().to_string() };

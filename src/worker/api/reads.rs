@@ -14,8 +14,8 @@ use crate::query::QueryError;
 use crate::query::candles::{LiveSource, is_source_selected};
 use crate::query::factors::Memberships;
 use crate::query::history::TableSnapshot;
-use crate::query::limit::{CandleChunks, RowLimit};
-use crate::query::reads::ReadableScopes;
+use crate::query::limit::{CandleChunks, RowLimit, estimate_rows};
+use crate::query::reads::{LIVE_PAGE_TRADES, ReadableScopes};
 use crate::tiers::cold::TRADES;
 use axum::http::HeaderMap;
 use axum::response::Response;
@@ -33,17 +33,21 @@ use response::export_options;
 /// Number of intervals returned for a request without `since` or `limit`.
 const DEFAULT_INTERVALS: u64 = 200;
 
+/// A response of trades has smaller batches than one of candles, and holds as much memory as this many candles.
+const TRADES_HELD_MAX: u64 = 50_000;
+
 impl From<QueryError> for ErrorResponse {
     fn from(error: QueryError) -> Self {
         match error {
             QueryError::Expired(_) => problem(400, "too_old", error),
+            QueryError::Busy => problem(429, "too_many_requests", error),
             _ => problem(503, "unreadable", error),
         }
     }
 }
 
 pub(super) async fn candles(
-    ApiCall { api, peer }: ApiCall,
+    ApiCall { mut api, peer }: ApiCall,
     headers: HeaderMap,
     Params(q): Params<RowsQuery>,
 ) -> ApiResult<Response> {
@@ -71,6 +75,7 @@ pub(super) async fn candles(
         selection.clone_from(&assessed);
     }
     let (reader, history) = api.candle_reader(&scopes, &selection, at).await?;
+    api.worker.budget.admit(estimate_rows(&reader, interval, &selection, limit)).await?;
     let summary = match (&scopes.warm, &history) {
         (None, Some(history)) => api.summary_of_trades(&scopes, history, &assessed, false),
         _ => reader.quality_summary(interval, &assessed),
@@ -90,7 +95,7 @@ pub(super) async fn candles(
         let members = Memberships::new(&sources);
         Ok((CandleChunks::new(&reader, &members, interval, &selection, limit)?, reader))
     };
-    let (mut chunks, reader) = api.run_on_read_pool(open).await?;
+    let (mut chunks, reader) = api.budget.run(open).await?;
     warnings::add_breaks(&mut origin, Ok(std::mem::take(&mut chunks.breaks)));
     let batches = api.batches_of_rows(move || chunks.next_chunk(&reader));
     api.respond::<IntervalCandle>(export_options(q.format, q.numbers, &headers), &origin, batches)
@@ -98,7 +103,7 @@ pub(super) async fn candles(
 }
 
 pub(super) async fn trades(
-    ApiCall { api, peer }: ApiCall,
+    ApiCall { mut api, peer }: ApiCall,
     headers: HeaderMap,
     Params(q): Params<RowsQuery>,
 ) -> ApiResult<Response> {
@@ -123,6 +128,10 @@ pub(super) async fn trades(
     let reads_live = at.is_none()
         && api.check_tier(&peer, Tier::Hot).is_ok()
         && selection.times.end.saturating_add(Interval::Hour.micros()) > written_us;
+    let (tables, selected) = (history.clone(), selection.clone());
+    let mut stored = api.budget.run(move || tables.trades(selected)).await?;
+    let live_rows = if reads_live { LIVE_PAGE_TRADES as u64 } else { 0 };
+    api.worker.budget.admit(stored.estimate_rows().clamp(live_rows, TRADES_HELD_MAX)).await?;
     let summary = api.summary_of_trades(&scopes, &history, &selection, reads_live);
     let mut origin = api.data_origin(&scopes, Some(&history), summary);
     let with_candles = api.readable_group_scopes(&peer, q.group.as_deref(), at.is_none())?;
@@ -134,7 +143,6 @@ pub(super) async fn trades(
     let live = followed.iter().filter(|it| reads_live && is_source_selected(&selection, it));
     let live: Vec<_> =
         live.map(|it| api.live_trades(it.clone(), newest(it).unwrap_or(0), &selection)).collect();
-    let mut stored = api.run_on_read_pool(move || history.trades(selection)).await?;
     let batches =
         api.batches(move || stored.next_batch()).chain(stream::iter(live).flatten()).boxed();
     api.respond::<TableTrade>(export_options(q.format, q.numbers, &headers), &origin, batches).await

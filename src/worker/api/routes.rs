@@ -3,7 +3,9 @@
 //! Authorization follows the same rules as on the nodes. A route without a tier serves several tiers, and its handler
 //! checks each scope.
 
+use super::delivery::deliver;
 use super::errors::WorkerFault;
+use cryptorun_platform::listener::Disconnect;
 use super::{
     ErrorResponse, WorkerApi, breaks, cold, data, feeds, fetches, forks, hot, imports, liquidity,
     problem, reads, stream, warm,
@@ -21,6 +23,7 @@ use cryptorun_core::model::users::Role::{self, Admin, Operator, Reader};
 use cryptorun_platform::identity::IdentityClass;
 use cryptorun_platform::net::Peer;
 use std::time::Duration;
+use tokio_util::task::AbortOnDropHandle;
 
 /// The time limit of a request. It must exceed the time to compute the digest of the largest table.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
@@ -101,7 +104,7 @@ pub(super) fn router(api: &WorkerApi) -> Router<WorkerApi> {
 }
 
 /// Checks the caller's role, waits until the worker knows the current time well enough to report the age of its data,
-/// and applies the request timeout.
+/// and applies the request timeout and the deadline for stalled clients.
 async fn guard(
     State((api, role, tier)): State<(WorkerApi, Role, Option<Tier>)>,
     ConnectInfo(peer): ConnectInfo<Peer>,
@@ -118,16 +121,29 @@ async fn guard(
     }
     api.session.wait_for_time().await;
     let reads_rows = ROW_PATHS.contains(&request.uri().path());
+    let (is_change, budget) =
+        (request.method() == Method::POST, api.budget_of(&peer, request.method()));
+    let disconnect = request.extensions().get::<Disconnect>().cloned().unwrap_or_default();
+    let handled = async {
+        let Some(runtime) = api.worker_runtime.as_ref().filter(|_| is_change) else {
+            return next.run(request).await;
+        };
+        // A change may open connections that the worker's tasks then use, and readers must not delay those.
+        let response = AbortOnDropHandle::new(runtime.spawn(next.run(request))).await;
+        response.unwrap_or_else(|error| problem(500, "outcome_unknown", error).into_response())
+    };
     let response =
-        tokio::time::timeout(REQUEST_TIMEOUT, next.run(request)).await.unwrap_or_else(|_| {
+        tokio::time::timeout(REQUEST_TIMEOUT, handled).await.unwrap_or_else(|_| {
             let text = format!("no answer within {} s", REQUEST_TIMEOUT.as_secs());
             problem(503, "too_slow", text).into_response()
         });
     let fault = response.extensions().get::<WorkerFault>();
     if reads_rows && (fault.is_some() || response.status().is_success()) {
-        api.read_pool
-            .health
-            .record(api.platform.clock.boot(), fault.map_or(Ok(()), |it| Err(&it.0)));
+        api.read_health.record(api.platform.clock.boot(), fault.map_or(Ok(()), |it| Err(&it.0)));
     }
-    response
+    if is_change {
+        return response;
+    }
+    let delivered = deliver(response, &budget, &*api.platform.spawn, disconnect);
+    delivered.map_err(ErrorResponse::from).into_response()
 }

@@ -7,6 +7,7 @@ use super::hot::{TradesQuery, quote, readable_stream, trade_row};
 use super::{ApiCall, ApiResult, Params, WorkerApi, parse_source};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::Source;
+use crate::query::budget::Grant;
 use crate::tiers::coverage::to_id_span;
 use crate::tiers::hot::{HotChanges, ReceivedTrade};
 use axum::http::HeaderMap;
@@ -32,16 +33,19 @@ struct Subscription {
     replayed_ids: IdSet,
     quote: Option<HotQuote>,
     changes: HotChanges,
+    /// The memory of the events that are being sent.
+    reserved: Option<Grant>,
 }
 
 /// Streams each trade with its id as the event id, including late trades, and each change of the best bid and ask.
 pub(super) async fn stream(
-    ApiCall { api, peer }: ApiCall,
+    ApiCall { mut api, peer }: ApiCall,
     headers: HeaderMap,
     Params(q): Params<TradesQuery>,
 ) -> ApiResult<Response> {
     let view =
         readable_stream(&api, &peer, parse_source(&api.hot, q.venue.as_deref(), &q.symbol)?, 0)?;
+    api.worker.budget.admit_stream()?;
     // A reconnecting browser sends the id of the last event that it received.
     let after =
         headers.get("last-event-id").and_then(|id| id.to_str().ok()?.parse().ok()).or(q.after);
@@ -58,6 +62,7 @@ pub(super) async fn stream(
         replayed_ids,
         quote: None,
         changes,
+        reserved: None,
     };
     let events = stream::unfold(subscription, Subscription::step).flat_map(stream::iter);
     Ok(Sse::new(events.map(Ok::<_, Infallible>)).keep_alive(KeepAlive::default()).into_response())
@@ -67,6 +72,7 @@ impl Subscription {
     /// Waits for the next events. Returns `None` once the client may no longer read the source.
     async fn step(mut self) -> Option<(Vec<Event>, Self)> {
         loop {
+            self.reserved = None;
             self.api.check_tier(&self.peer, Tier::Hot).ok()?;
             self.api
                 .hot
@@ -76,6 +82,7 @@ impl Subscription {
             let mut events = match self.next_offset.and_then(in_memory) {
                 Some((mut trades, next)) => {
                     self.next_offset = Some(next);
+                    self.reserved = Some(self.api.budget.wait_for_memory(trades.len() as u64).await.ok()?);
                     trades.retain(|received| !self.replayed_ids.remove(received.trade.id));
                     trades.into_iter().map(|received| self.trade_event(received)).collect()
                 }
@@ -89,15 +96,17 @@ impl Subscription {
             if !events.is_empty() {
                 return Some((events, self));
             }
+            self.reserved = None;
             self.changes.next(true).await?;
         }
     }
 
     async fn replay(&mut self) -> Option<Vec<Event>> {
+        self.reserved = Some(self.api.budget.wait_for_memory(REPLAY_PAGE_TRADES as u64).await.ok()?);
         let end = self.api.hot.offset_after(&self.source, None);
         let after = self.last_trade_id.unwrap_or(0);
         // After an error the stream ends, and the client resumes it, if need be in another region.
-        let view = self.api.hot.read_with_evicted(&self.source, after, REPLAY_PAGE_TRADES).await;
+        let view = self.api.read_hot_trades(&self.source, after, REPLAY_PAGE_TRADES).await;
         let view = view.ok().filter(|_| self.api.hot.read(&self.source, None, 0).is_some())?;
         self.next_offset = end.filter(|_| view.trades.len() < REPLAY_PAGE_TRADES);
         self.replayed_ids = IdSet::new();

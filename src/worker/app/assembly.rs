@@ -14,7 +14,7 @@ use crate::ingest::model::VenueId;
 use crate::ingest::progress;
 use crate::ingest::session::EVENTS_MAX;
 use crate::ingest::settings::VenueSettings;
-use crate::query::reads::ReadPool;
+use crate::query::budget::ReadBudget;
 use crate::query::worker_state::WorkerState;
 use crate::replication::access::{self, Access};
 use crate::replication::peers::{Regions, SetAddress};
@@ -148,10 +148,9 @@ impl Worker {
         let histories = feeds.histories();
         let history: Arc<dyn TradeHistory> = Arc::new(VenueHistories(histories.clone()));
         let reports = feeds.connected_venues().map(|(id, it)| (id.to_string(), it.feed.clone()));
-        let read_pool = Arc::new(ReadPool::new(cores));
         let reporter = Arc::new(ReportSources {
             latest_space: Arc::default(),
-            reads: Arc::clone(&read_pool.health),
+            reads: Arc::default(),
             clock: Arc::clone(clock),
             spawn: Arc::clone(&platform.spawn),
             session: Arc::clone(&session),
@@ -242,7 +241,9 @@ impl Worker {
             hot,
             coverage,
             service_levels: Arc::default(),
-            read_pool,
+            budget: ReadBudget::new(cores, Arc::clone(&platform.spawn)),
+            file_cache: Arc::default(),
+            read_health: Arc::clone(&reporter.reads),
             handles,
             metrics,
             lag_thresholds: (lag.active_active_lag, lag.active_passive_lag),

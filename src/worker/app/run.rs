@@ -24,6 +24,7 @@ use cryptorun_platform::listener::{ListenError, ListenerLimits, MtlsListener, Pl
 use cryptorun_platform::metrics::Metrics;
 use cryptorun_platform::segments::{Owner, WriterMode};
 use cryptorun_platform::shutdown::Shutdown;
+use cryptorun_platform::spawn::{Spawn, ThreadPool, cores};
 use cryptorun_platform::tls::{Expect, Protocol, TlsError, TlsStore, error_chain};
 use cryptorun_platform::{Platform, boxed, systemd};
 use futures_util::future::join;
@@ -33,12 +34,14 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 /// The time allowed at shutdown for writing the last batches, releasing leases and sending the last responses.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long shutdown waits for bucket requests before cancelling them, which leaves time to release the leases.
 const TABLE_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+const API_THREADS_MAX: usize = 4;
 
 /// The reason why a worker cannot start or continue.
 #[derive(Debug, thiserror::Error)]
@@ -76,6 +79,10 @@ pub enum WorkerError {
 }
 
 impl WorkerError {
+    fn failed(what: &'static str, error: &io::Error) -> Self {
+        Self::Failed { what, why: error.to_string() }
+    }
+
     /// Returns the process exit code, as documented in `docs/cli.md`.
     pub fn exit_code(&self) -> u8 {
         match self {
@@ -120,13 +127,17 @@ pub async fn run(
     let limits = ListenerLimits::default();
     let anyone = tls.server(Expect::anyone(&id.cluster), Protocol::Http);
     let workers = tls.server(Expect::workers(&id.cluster), Protocol::Framed);
-    let api_port = MtlsListener::bind(settings.listen.api, anyone, limits).await?;
+    // Readers get threads of their own, so that they cannot delay ingestion or the renewal of leases.
+    let readers = ThreadPool::new("api", (cores() / 2).clamp(1, API_THREADS_MAX));
+    let readers = readers.map_err(|error| WorkerError::failed("starting the API's threads", &error))?;
+    let api_limits = ListenerLimits { connections: 4_096, connections_per_identity: 1_536, ..limits };
+    let api_port = readers.run(MtlsListener::bind(settings.listen.api, anyone, api_limits)).await?;
     let data_port = MtlsListener::bind(settings.listen.data, workers, limits).await?;
     let health_port = PlainListener::bind(settings.listen.health, limits).await?;
 
     let (spawn, ports) = (&platform.spawn, CancellationToken::new());
     let mut routes = WorkerApi::new(worker.shared.clone(), Arc::clone(&tls));
-    routes.stopped = ports.clone();
+    (routes.stopped, routes.worker_runtime) = (ports.clone(), Some(Handle::current()));
     routes.keep_factors_ready(ports.clone());
     spawn.spawn("tls", Box::pin(tls.watch(ports.clone())));
     let refusals = ports.clone().run_until_cancelled_owned(join(revocations, admissions));
@@ -144,7 +155,7 @@ pub async fn run(
     let service = Arc::new(worker.data_service().with_shutdown(ports.clone()));
     let listeners = [
         spawn.spawn("data", Box::pin(serve_framed(data_port, service, ports.clone()))),
-        spawn.spawn(
+        readers.spawn(
             "api",
             Box::pin(api::serve(api_port, api::api_routes(routes.clone()), ports.clone())),
         ),
@@ -226,7 +237,7 @@ fn environment(
         ))),
         venues: Arc::new(venues.map_err(|error| WorkerError::Venue(error.to_string()))?),
         instance: instance_id(&settings.data),
-        cores: cryptorun_platform::spawn::cores(),
+        cores: cores(),
         tls: TlsIdentity {
             secret: tls.key_secret(),
             is_enrolled: tls.is_enrolled(),

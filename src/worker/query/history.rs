@@ -231,6 +231,16 @@ impl TableSnapshot {
 }
 
 impl TradeBatches {
+    /// Returns about how many rows are decoded, if each file's rows are spread evenly over its time.
+    pub fn estimate_rows(&self) -> u64 {
+        let times = &self.selection.times;
+        let rows = |file: &DataFile| {
+            let selected = times.end.min(file.last_us + 1).saturating_sub(times.start.max(file.first_us));
+            file.rows.div_ceil((file.last_us + 1 - file.first_us) / selected.max(1))
+        };
+        self.files.as_slice().iter().map(rows).sum()
+    }
+
     pub fn next_batch(&mut self) -> Result<Option<RecordBatch>, QueryError> {
         loop {
             if let Some(file) = &mut self.open_file

@@ -12,7 +12,7 @@ use cryptorun_archive::tables::candles::TableCandle;
 use std::collections::{BTreeMap, VecDeque};
 
 /// Approximate number of rows held in memory at a time.
-const CHUNK_ROWS: u64 = 100_000;
+pub(super) const CHUNK_ROWS: u64 = 100_000;
 /// The number of windows in which the candle before a response is sought before days are read instead.
 const NEAR_WINDOWS: u32 = 2;
 
@@ -89,6 +89,18 @@ impl CandleChunks {
     }
 }
 
+/// Returns about how many rows a read has at most.
+pub fn estimate_rows(
+    reader: &CandleReader,
+    interval: Interval,
+    selection: &Selection,
+    limit: RowLimit,
+) -> u64 {
+    let (start, end) = (selection.times.start, selection.times.end.min(reader.now_us()));
+    let rows = |first_us: u64| end.saturating_sub(first_us.max(start)).div_ceil(interval.micros());
+    reader.first_times(selection).into_values().map(|it| rows(it).min(limit.rows())).sum()
+}
+
 /// Returns the price breaks of the selected sources and times, for a response that has no candles. Blocks.
 pub fn breaks_during(
     reader: &CandleReader,
@@ -117,11 +129,7 @@ impl Windows {
         selection: &Selection,
         limit: RowLimit,
     ) -> Result<(Self, LargeSteps), QueryError> {
-        let rows = match limit {
-            RowLimit::All => u64::MAX,
-            RowLimit::First(rows) | RowLimit::Last(rows) => rows,
-        };
-        let firsts = reader.first_times(selection);
+        let (rows, firsts) = (limit.rows(), reader.first_times(selection));
         let remaining_by_source = |(source, first_us)| {
             (source, RemainingRows { from_us: interval.floor(first_us), rows })
         };
@@ -265,6 +273,15 @@ impl Windows {
 struct LastRows {
     starts_us: BTreeMap<String, u64>,
     previous: Vec<IntervalCandle>,
+}
+
+impl RowLimit {
+    fn rows(self) -> u64 {
+        match self {
+            Self::All => u64::MAX,
+            Self::First(rows) | Self::Last(rows) => rows,
+        }
+    }
 }
 
 impl RemainingRows {

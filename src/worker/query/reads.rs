@@ -1,21 +1,20 @@
-//! Opens the readers of candles and trades for a request, and runs them on a bounded number of blocking threads.
+//! Opens the readers of candles and trades for a request, and runs them within the budget.
 
-use super::read_health::ReadHealth;
+use super::budget::{ReadBudget, ReadSize};
 use super::worker_state::WorkerState;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{Source, Trade};
 use crate::query::QueryError;
-use crate::query::cache::FileCache;
 use crate::query::candles::{CandleReader, is_source_selected};
 use crate::query::factors::Memberships;
 use crate::query::history::TableSnapshot;
 use crate::query::limit::breaks_during;
 use crate::query::timelines::{self, QualitySummary};
-use crate::run_blocking;
 use crate::tiers::cold::last_replicated_seq;
 use crate::tiers::cold::writer::to_table_trade;
 use crate::tiers::handle::{ScopeData, ScopeHandle};
-use crate::tiers::hot::HotTier;
+use crate::tiers::hot::StreamView;
+use futures_util::future::BoxFuture;
 use cryptorun_archive::RecordBatch;
 use cryptorun_archive::breaks::PriceBreak;
 use cryptorun_archive::export::{ExportRow, to_batch};
@@ -28,46 +27,12 @@ use cryptorun_core::types::time::WallTime;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use tokio::sync::Semaphore;
 
-/// The limits on the threads that read and encode rows at the same time, across all requests.
-const THREADS_MIN: usize = 2;
-const THREADS_MAX: usize = 8;
 /// Trades per read from the event log.
-const LIVE_PAGE_TRADES: usize = 10_000;
+pub const LIVE_PAGE_TRADES: usize = 10_000;
 
 /// The rows of a response, as columns.
 pub type Batches = BoxStream<'static, Result<RecordBatch, QueryError>>;
-
-/// The threads and the file cache that all reads share.
-pub struct ReadPool {
-    threads: Arc<Semaphore>,
-    /// Scans from memory do not wait behind bulk reads.
-    scan_threads: Arc<Semaphore>,
-    file_cache: Arc<FileCache>,
-    pub health: Arc<ReadHealth>,
-}
-
-#[cfg(feature = "test-util")]
-impl ReadPool {
-    /// Delays all reads until the permit is dropped.
-    pub async fn occupy(&self) -> tokio::sync::SemaphorePermit<'_> {
-        self.threads.acquire_many(THREADS_MIN as u32).await.unwrap()
-    }
-}
-
-impl ReadPool {
-    /// Creates a pool that leaves half of the host's `cores` to ingestion.
-    pub fn new(cores: usize) -> Self {
-        let threads = || Arc::new(Semaphore::new((cores / 2).clamp(THREADS_MIN, THREADS_MAX)));
-        Self {
-            threads: threads(),
-            scan_threads: threads(),
-            file_cache: Arc::default(),
-            health: Arc::default(),
-        }
-    }
-}
 
 /// The warm and cold scopes of a group that the caller may read here. At least one is present.
 #[derive(Clone)]
@@ -103,9 +68,9 @@ impl WorkerState {
         let Some(ScopeHandle { sink, rows: ScopeData::Tables(replica), .. }) = &scopes.cold else {
             return Ok(None);
         };
-        let (copier, cache) = (Arc::clone(&replica.copier), Arc::clone(&self.read_pool.file_cache));
+        let (copier, cache) = (Arc::clone(&replica.copier), Arc::clone(&self.file_cache));
         let replicated_seq = last_replicated_seq(sink, &self.session);
-        self.run_on_read_pool(move || TableSnapshot::open(copier, cache, replicated_seq, at))
+        self.budget.run(move || TableSnapshot::open(copier, cache, replicated_seq, at))
             .await
             .map(Some)
     }
@@ -126,7 +91,7 @@ impl WorkerState {
         let (hot, tables, selection) = (Arc::clone(&self.hot), history.clone(), selection.clone());
         let (now, with_fork) = (at.unwrap_or(self.session.reader_time()), scopes.with_fork);
         let reader = self
-            .run_on_read_pool(move || {
+            .budget.run(move || {
                 CandleReader::open(&hot, warm, with_fork, tables, &selection, now)
             })
             .await?;
@@ -142,7 +107,7 @@ impl WorkerState {
     ) -> Result<Vec<PriceBreak>, QueryError> {
         let (reader, _) = self.candle_reader(scopes, &selection, at).await?;
         let sources = scopes.main.sources.snapshot();
-        self.run_on_read_pool(move || {
+        self.budget.run(move || {
             breaks_during(&reader, &Memberships::new(&sources), &selection)
         })
         .await
@@ -241,54 +206,44 @@ impl WorkerState {
 
     /// Returns a source's trades above an id from the hot tier.
     pub(crate) fn live_trades(&self, source: Source, after: u64, selection: &Selection) -> Batches {
-        let start = (Arc::clone(&self.hot), source, Some(after), selection.times.clone());
-        let pages = stream::try_unfold(start, |(hot, source, after, times)| async move {
+        let start = (self.clone(), source, Some(after), selection.times.clone());
+        let pages = stream::try_unfold(start, |(worker, source, after, times)| async move {
             let Some(after) = after else { return Ok(None) };
-            let (mut trades, next) = read_live_page(&hot, &source, after).await?;
+            let (mut trades, next) = read_live_page(&worker, &source, after).await?;
             trades.retain(|it| times.contains(&it.at_us));
             let trades: Vec<TableTrade> = trades.iter().map(to_table_trade).collect();
-            Ok(Some((to_batch(&trades)?, (hot, source, next, times))))
+            Ok(Some((to_batch(&trades)?, (worker, source, next, times))))
         });
         pages.boxed()
     }
 
-    /// Runs blocking work once the pool has a free thread.
-    pub(crate) async fn run_on_read_pool<T: Send + 'static>(
+    /// Returns a source's trades after an id, from memory or from the event log.
+    pub(crate) async fn read_hot_trades(
         &self,
-        work: impl FnOnce() -> Result<T, QueryError> + Send + 'static,
-    ) -> Result<T, QueryError> {
-        self.run_in_turn(&self.read_pool.threads, work).await
+        source: &Source,
+        after: u64,
+        limit: usize,
+    ) -> Result<StreamView, QueryError> {
+        let (hot, source) = (Arc::clone(&self.hot), source.clone());
+        let is_in_memory = hot.offset_after(&source, Some(after)).is_some();
+        let budget = if is_in_memory { &self.budget } else { &self.budget.for_size(ReadSize::Large) };
+        budget.in_turn(async move { Ok(hot.read_with_evicted(&source, after, limit).await?) }).await
     }
 
-    /// Runs work on the latest factors, which reads no file.
-    pub(crate) async fn run_scan<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, QueryError> {
-        self.run_in_turn(&self.read_pool.scan_threads, || Ok(work())).await
-    }
-
-    async fn run_in_turn<T: Send + 'static>(
-        &self,
-        threads: &Arc<Semaphore>,
-        work: impl FnOnce() -> Result<T, QueryError> + Send + 'static,
-    ) -> Result<T, QueryError> {
-        let turn = Arc::clone(threads).acquire_owned().await;
-        let work = move || {
-            let _turn = turn;
-            work()
-        };
-        run_blocking(&*self.platform.spawn, work).await.ok_or(QueryError::Stopped)?
-    }
-
-    /// Calls `next` on the read pool each time that a batch is needed.
+    /// Calls `next` within the budget, one batch ahead of the caller.
     pub(crate) fn batches(
         &self,
         next: impl FnMut() -> Result<Option<RecordBatch>, QueryError> + Send + 'static,
     ) -> Batches {
-        let batches = stream::try_unfold((self.clone(), next), |(worker, mut next)| async move {
-            let (batch, next) = worker.run_on_read_pool(move || Ok((next()?, next))).await?;
-            Ok(batch.map(|rows| (rows, (worker, next))))
+        fn start<F>(budget: &ReadBudget, mut next: F) -> BoxFuture<'static, Result<Option<(RecordBatch, F)>, QueryError>>
+        where
+            F: FnMut() -> Result<Option<RecordBatch>, QueryError> + Send + 'static,
+        {
+            Box::pin(budget.run(move || Ok(next()?.map(|batch| (batch, next)))))
+        }
+        let first = (start(&self.budget, next), self.budget.clone());
+        let batches = stream::try_unfold(first, |(read, budget)| async move {
+            Ok(read.await?.map(|(batch, next)| (batch, (start(&budget, next), budget))))
         });
         batches.boxed()
     }
@@ -308,12 +263,13 @@ impl WorkerState {
 /// # Errors
 /// Fails if the page lacks a trade that the ledger has, because a response's quality rests on the ledger.
 async fn read_live_page(
-    hot: &HotTier,
+    worker: &WorkerState,
     source: &Source,
     after: u64,
 ) -> Result<(Vec<Trade>, Option<u64>), QueryError> {
+    let hot = &worker.hot;
     let (promised, durable_to) = (hot.ledger().retained(source), hot.last_durable_id(source));
-    let view = hot.read_with_evicted(source, after, LIVE_PAGE_TRADES).await?;
+    let view = worker.read_hot_trades(source, after, LIVE_PAGE_TRADES).await?;
     let all = view.trades.into_iter().map(|it| it.trade);
     let trades: Vec<Trade> = all.take_while(|it| it.id <= durable_to).collect();
     let next = trades.get(LIVE_PAGE_TRADES - 1).map(|it| it.id);

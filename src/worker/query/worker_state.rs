@@ -1,6 +1,8 @@
 //! The parts of a running worker that queries, the API and the metrics read.
 
-use crate::query::reads::ReadPool;
+use crate::query::budget::ReadBudget;
+use crate::query::cache::FileCache;
+use crate::query::read_health::ReadHealth;
 use crate::query::service_levels::ServiceLevels;
 use crate::replication::access::Access;
 use crate::replication::outlets::Outlet;
@@ -35,7 +37,9 @@ pub struct WorkerState {
     pub hot: Arc<HotTier>,
     pub coverage: Arc<CoverageTracker>,
     pub service_levels: Arc<ServiceLevels>,
-    pub read_pool: Arc<ReadPool>,
+    pub budget: ReadBudget,
+    pub file_cache: Arc<FileCache>,
+    pub read_health: Arc<ReadHealth>,
     pub handles: Arc<BTreeMap<ScopeId, ScopeHandle>>,
     pub metrics: Metrics,
     /// The delivery delays above which a link counts as lagging: for active-active and for active-passive links.

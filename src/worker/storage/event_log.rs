@@ -54,7 +54,7 @@ use self::segments::SegmentStarts;
 use self::status::Status;
 pub use self::status::{EventLogStatus, FillLevel};
 use self::summary::LogSummary;
-pub use self::tail::{LoggedTrade, TradeTail};
+pub use self::tail::{LoggedTrade, TradePage, TradeTail};
 use crate::ingest::feed::FeedEvent;
 use crate::ingest::model::{Source, Trade, VenueId};
 use crate::ingest::sequence::{ResumePoint, ResumePoints};

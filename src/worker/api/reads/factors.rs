@@ -9,6 +9,7 @@ use super::response::{export_options, respond_at_once};
 use super::{ApiCall, ApiResult, Params, ReadableScopes, WorkerApi, parameters, problem, warnings};
 use crate::query::factors::TRADING;
 use crate::query::factors::past::PastFactors;
+use crate::query::limit::{RowLimit, estimate_rows};
 use crate::tiers::cold::LIQUIDITY;
 use axum::http::HeaderMap;
 use axum::response::Response;
@@ -24,6 +25,8 @@ use std::sync::Arc;
 
 /// The most rows that one request for past factors may compute: its sources times its times.
 const PAST_ROWS_MAX: u64 = 20_000_000;
+/// About how many candles are read for one row of past factors.
+const CANDLES_PER_ROW: u64 = 200;
 const BOOKS_NEEDED: &str = "past order books are not stored, so max_spread_bps and min_depth leave only recent rows; \
                             to store them, set `liquidity: true` on the cold scope";
 
@@ -106,7 +109,7 @@ impl WorkerApi {
         let snapshot = self.latest_factors(read.scopes.clone()).await;
         let snapshot = snapshot.map_err(|error| problem(503, "unreadable", error))?;
         let api = self.clone();
-        self.run_scan(move || api.respond_with_latest(read, &snapshot)).await?
+        self.budget.run(move || Ok(api.respond_with_latest(read, &snapshot))).await?
     }
 
     fn respond_with_latest(
@@ -142,27 +145,22 @@ impl WorkerApi {
     }
 
     async fn serve_past_factors(
-        &self,
+        mut self,
         read: FactorsRead,
         every: Option<Interval>,
     ) -> ApiResult<Response> {
         let FactorsRead { scopes, selection, filter, options } = read;
         let (reader, history) = self.candle_reader(&scopes, &selection, None).await?;
         self.ensure_stored(&scopes, &selection, &reader.live_sources, history.as_ref())?;
-        if let Some(every) = every {
-            let times = &selection.times;
-            let rows = |first_us: u64| {
-                times.end.saturating_sub(first_us.max(times.start)) / every.micros()
-            };
-            let rows: u64 = reader.first_times(&selection).into_values().map(rows).sum();
-            if rows > PAST_ROWS_MAX {
-                let text = format!(
-                    "this range has about {rows} rows, and at most {PAST_ROWS_MAX} are computed at once; choose fewer \
-                     symbols, a shorter range or a longer `every`"
-                );
-                return Err(problem(400, "too_many_rows", text));
-            }
+        let rows = estimate_rows(&reader, every.unwrap_or(Interval::Minute), &selection, RowLimit::All);
+        if rows > PAST_ROWS_MAX {
+            let text = format!(
+                "this range has about {rows} rows, and at most {PAST_ROWS_MAX} are computed at once; choose fewer \
+                 symbols, a shorter range or a longer `every`"
+            );
+            return Err(problem(400, "too_many_rows", text));
         }
+        self.worker.budget.admit(rows * CANDLES_PER_ROW).await?;
         let summary =
             reader.quality_summary(every.unwrap_or(Interval::Day).max(Interval::Hour), &selection);
         let survivors = warnings::before_universe(&self.hot, &scopes, &reader, &selection);
@@ -187,9 +185,9 @@ impl WorkerApi {
         );
         let (hot, sources) = (Arc::clone(&self.hot), scopes.main.sources.snapshot());
         let mut past = self
-            .run_on_read_pool(move || PastFactors::new(reader, hot, sources, &selection, every))
+            .budget.run(move || PastFactors::new(reader, hot, sources, &selection, every))
             .await?;
-        let next = move || {
+        let mut next = move || {
             let rows_at =
                 |(time, rows): (WallTime, Vec<FactorRow>)| filter.apply(rows.into_iter(), time);
             Ok(past
@@ -197,8 +195,8 @@ impl WorkerApi {
                 .map(|chunk| chunk.into_iter().flat_map(rows_at).collect::<Vec<_>>()))
         };
         if every.is_none() {
-            let rows = self.run_on_read_pool(next).await?.unwrap_or_default();
-            return self.run_scan(move || respond_with_rows(options, origin, &rows)).await?;
+            let respond = move || Ok(respond_with_rows(options, origin, &next()?.unwrap_or_default()));
+            return self.budget.run(respond).await?;
         }
         // The rows are computed after the header is sent, so each has its own quality.
         let origin = match origin.quality {

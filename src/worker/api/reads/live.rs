@@ -8,12 +8,15 @@ mod cursor;
 mod trades;
 
 use super::{ApiCall, ApiResult, Params, parameters, problem};
-use crate::storage::event_log::GROUP_INTERVAL;
+use crate::query::shared_work::SharedWork;
+use crate::storage::event_log::{GROUP_INTERVAL, TradePage};
 use axum::http::HeaderMap;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
-use candles::CandleWatch;
-use cryptorun_core::model::scope::Tier;
+use candles::{CandleWatch, Changes};
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::position::Position;
+use cryptorun_platform::segments::LogOffset;
 use cryptorun_core::types::time::Millis;
 use cursor::{CursorAdvance, RecordCursor, StreamCursor, TradeStreamCursor};
 use futures_util::stream::{self, StreamExt};
@@ -35,11 +38,20 @@ pub struct StreamQuery {
     after: Option<String>,
 }
 
+/// The work that streams at the same position share. They all resume at once after a failover.
+#[derive(Default)]
+pub(in crate::api) struct StreamWork {
+    /// A page takes about 1 MB.
+    pages: SharedWork<LogOffset, TradePage, 24>,
+    /// The warm records between a stream's cursor and the log's end.
+    records: SharedWork<(ScopeId, RecordCursor, RecordCursor), (Position, Option<Changes>), 8>,
+}
+
 /// A server-sent event, and the update to the stream's resume cursor that goes with it. Either may be absent.
 type Step = (Option<Event>, Option<CursorAdvance>);
 
 pub(in crate::api) async fn stream(
-    ApiCall { api, peer }: ApiCall,
+    ApiCall { mut api, peer }: ApiCall,
     headers: HeaderMap,
     Params(q): Params<StreamQuery>,
 ) -> ApiResult<Response> {
@@ -59,6 +71,7 @@ pub(in crate::api) async fn stream(
     let trade =
         TradeStreamCursor::at_time(api.session.reader_time() - Millis::from(GROUP_INTERVAL * 2));
     let mut cursor = after.unwrap_or(StreamCursor { record: None, trade });
+    api.worker.budget.admit_stream()?;
     let mut parts = Vec::new();
     if wanted.contains("candles") {
         let end = api.scope_for_rows(&peer, None, q.group.as_deref())?.sink.view().end;
@@ -72,12 +85,13 @@ pub(in crate::api) async fn stream(
             interval,
             last_sent,
             fork_sent: None,
+            reserved: None,
         };
         parts.push(stream::unfold(watch, CandleWatch::step).boxed());
     }
     if wanted.contains("trades") {
         api.check_tier(&peer, Tier::Hot)?;
-        let watch = TradeWatch::new(&api, &peer, &selection, after.map(|it| it.trade));
+        let watch = TradeWatch::new(&api, &peer, &selection, after.map(|it| it.trade)).await?;
         parts.push(stream::unfold(watch, TradeWatch::step).boxed());
     }
     let streamed = api.hot.sources();

@@ -1,7 +1,7 @@
 //! Turns batches of rows into the response of a read API route.
 //!
 //! Rows are read and encoded on blocking threads, one batch at a time, just ahead of the client. A stalled client
-//! holds a few batches and no thread. An error after the first batch aborts the response, so it never looks complete.
+//! holds two batches and no thread. An error after the first batch aborts the response, so it never looks complete.
 
 use crate::api::{ApiResult, WorkerApi, with_headers};
 use crate::query::QueryError;
@@ -15,10 +15,12 @@ use cryptorun_archive::export::{
 use cryptorun_archive::file::FileError;
 use cryptorun_archive::responses::DataOrigin;
 use cryptorun_core::types::quality::Quality;
-use futures_util::TryFutureExt;
+use cryptorun_archive::RecordBatch;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use std::sync::Arc;
-use tokio::sync::mpsc;
+
+/// Rows are encoded in slices of a few megabytes, because their text is several times as large as their columns.
+const SLICE_ROWS: usize = 8_192;
 
 pub(in crate::api) fn export_options(
     format: ExportFormat,
@@ -40,45 +42,28 @@ impl WorkerApi {
         batches: Batches,
     ) -> ApiResult<Response> {
         let encoder = Encoder::new::<R>(options, &header_of(origin)).map_err(QueryError::from)?;
-        let (to, mut from) = mpsc::channel(1);
-        let api = self.clone();
-        // The task works on the next batch while the connection sends this one.
-        drop(self.platform.spawn.spawn(
-            "response",
-            Box::pin(async move {
-                let end = api.send_encoded(batches, encoder, &to).await;
-                drop(to.send(end.map(|()| None)).await);
-            }),
-        ));
-        // Only an explicit end completes the response, so a task that dies aborts it.
-        let mut bytes = stream::poll_fn(move |context| {
-            from.poll_recv(context).map(|it| it.unwrap_or(Err(QueryError::Stopped)).transpose())
+        let slices = batches.map_ok(|rows| {
+            let starts = (0..rows.num_rows()).step_by(SLICE_ROWS);
+            stream::iter(starts.map(move |at| Ok::<_, QueryError>(rows.slice(at, SLICE_ROWS.min(rows.num_rows() - at)))))
         });
+        let start = Some((slices.try_flatten(), encoder, self.budget.clone()));
+        let bytes = stream::try_unfold(start, |state| async move {
+            let Some((mut slices, mut encoder, budget)) = state else { return Ok(None) };
+            let Some(rows): Option<RecordBatch> = slices.try_next().await? else {
+                return Ok(Some((budget.run(move || Ok(encoder.finish()?)).await?, None)));
+            };
+            let (bytes, encoder) = budget.run(move || Ok((encoder.encode(&rows)?, encoder))).await?;
+            Ok::<_, QueryError>(Some((bytes, Some((slices, encoder, budget)))))
+        });
+        let mut bytes = bytes.boxed();
         let first = bytes.try_next().await?;
-        let (health, clock) =
-            (Arc::clone(&self.read_pool.health), Arc::clone(&self.platform.clock));
+        let (health, clock) = (Arc::clone(&self.read_health), Arc::clone(&self.platform.clock));
         let rest = bytes.inspect_err(move |error| {
             tracing::warn!(%error, "a response was aborted");
             health.record(clock.boot(), Err(&error.to_string()));
         });
         let body = Body::from_stream(stream::iter(first.map(Ok)).chain(rest));
         Ok(with_origin(with_encoding(options, body), origin))
-    }
-
-    async fn send_encoded(
-        &self,
-        mut batches: Batches,
-        mut encoder: Encoder,
-        to: &mpsc::Sender<Result<Option<Vec<u8>>, QueryError>>,
-    ) -> Result<(), QueryError> {
-        let send = |bytes| to.send(Ok(Some(bytes))).map_err(|_| QueryError::Stopped);
-        while let Some(rows) = batches.try_next().await? {
-            let bytes;
-            (bytes, encoder) =
-                self.run_on_read_pool(move || Ok((encoder.encode(&rows)?, encoder))).await?;
-            send(bytes).await?;
-        }
-        send(self.run_on_read_pool(move || Ok(encoder.finish()?)).await?).await
     }
 }
 

@@ -6,6 +6,7 @@
 use super::{ReadableScopes, WorkerApi};
 use crate::ingest::model::Source;
 use crate::query::QueryError;
+use crate::query::budget::ReadSize;
 use crate::query::candles::CandleReader;
 use crate::query::factors::{Factors, LatestFactors, Memberships, add_liquidity, known_to};
 use crate::query::history::TableSnapshot;
@@ -124,8 +125,10 @@ impl WorkerApi {
     ) -> FactorTask {
         let (sender, computed) = watch::channel(Computed::default());
         let wake = Arc::new(Notify::new());
+        let mut api = self.clone();
+        api.worker.budget = self.budget.of("factors", ReadSize::Large);
         let task =
-            self.clone().run_factor_task(key, scopes, sender, Arc::clone(&wake), stop.is_none());
+            api.run_factor_task(key, scopes, sender, Arc::clone(&wake), stop.is_none());
         let task = stop.unwrap_or_default().run_until_cancelled_owned(task);
         drop(self.platform.spawn.spawn("factors", Box::pin(async { _ = task.await })));
         FactorTask { requested_at: None, computed, wake }
@@ -218,7 +221,7 @@ impl WorkerApi {
             let summary = summarize(&reader, &Selection::everything());
             Ok(FactorSnapshot { origin, reader, history, rows, summary })
         };
-        self.run_on_read_pool(compute).await
+        self.budget.run(compute).await
     }
 }
 

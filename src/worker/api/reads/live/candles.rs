@@ -8,6 +8,7 @@ use super::{Step, reset_event};
 use crate::api::WorkerApi;
 use crate::ingest::model::Source;
 use crate::query::QueryError;
+use crate::query::budget::Grant;
 use crate::query::candles::{LiveSource, is_source_selected};
 use crate::query::factors::Memberships;
 use crate::query::limit::{CandleChunks, RowLimit};
@@ -29,7 +30,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-const RECORDS_BYTES_MAX: usize = 8 << 20;
+const RECORDS_BYTES_MAX: usize = 256 << 10;
 /// How long to wait for this replica to reach the record in a cursor from another region.
 const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 /// Retry delay while the candle store has not yet applied the sink's last record.
@@ -46,12 +47,14 @@ pub struct CandleWatch {
     pub last_sent: RecordCursor,
     /// How far the candles of this region's fork have been sent.
     pub fork_sent: Option<Arc<Proofs>>,
+    /// The memory of the events that are being sent.
+    pub reserved: Option<Grant>,
 }
 
 /// The warm log records after the client's cursor. `proofs_before` and `after` say how far each source's trades
 /// were known to be complete before and after those records.
 #[derive(Default)]
-struct Changes {
+pub struct Changes {
     proofs_before: Proofs,
     after: Proofs,
     batches: Vec<CandleBatch>,
@@ -64,6 +67,7 @@ impl CandleWatch {
     /// Waits for new records and returns their events. Returns `None` once the caller may no longer read the scope.
     pub async fn step(mut self) -> Option<(Vec<Step>, Self)> {
         let handle = self.api.scope_for_rows(&self.peer, None, self.group.as_deref()).ok()?.clone();
+        self.reserved = None;
         let (sent, mut view) = (self.last_sent, handle.sink.watch());
         drop(timeout(CATCH_UP_MAX, view.wait_for(|view| view.end.seq >= sent.seq)).await.map(drop));
         loop {
@@ -80,9 +84,12 @@ impl CandleWatch {
             }
         }
         self.fork_sent = None;
-        let (end, changes) =
-            handle.candles().ok()?.query(move |store| Changes::after(store, sent)).await.ok()?;
-        self.last_sent = RecordCursor::of(end);
+        let (store, budget) = (handle.candles().ok()?.clone(), &self.api.budget);
+        let read = async move { Ok(store.query(move |store| Changes::after(store, sent)).await?) };
+        let key = (handle.sink.scope().clone(), sent, RecordCursor::of(handle.sink.view().end));
+        let records = self.api.stream_work.records.get(key, || budget.in_turn(read)).await.ok()?;
+        let (end, changes) = &*records;
+        self.last_sent = RecordCursor::of(*end);
         let events = match changes {
             Some(changes) => self.read(changes.due_candles(&self.selection, self.interval)).await?,
             None => vec![reset_event()],
@@ -110,10 +117,12 @@ impl CandleWatch {
         Some(due)
     }
 
-    async fn read(&self, due: DueCandles) -> Option<Vec<Event>> {
+    async fn read(&mut self, due: DueCandles) -> Option<Vec<Event>> {
         if due.is_empty() {
             return Some(Vec::new());
         }
+        let rows = due.values().map(|it| it.len() as u64).sum();
+        self.reserved = Some(self.api.budget.wait_for_memory(rows).await.ok()?);
         let scopes =
             self.api.readable_group_scopes(&self.peer, self.group.as_deref(), true).ok()?;
         let (reader, _) = self.api.candle_reader(&scopes, &self.selection, None).await.ok()?;
@@ -149,7 +158,7 @@ impl CandleWatch {
             }
             Ok::<_, QueryError>(events)
         };
-        self.api.run_on_read_pool(read).await.ok()
+        self.api.budget.run(read).await.ok()
     }
 }
 

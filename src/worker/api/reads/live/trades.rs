@@ -5,8 +5,10 @@ use super::{Step, reset_event};
 use crate::api::WorkerApi;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::Source;
+use crate::query::QueryError;
+use crate::query::budget::ReadSize;
 use crate::query::candles::is_source_selected;
-use crate::storage::event_log::{LoggedTrade, TradeTail};
+use crate::storage::event_log::{LoggedTrade, TradePage, TradeTail};
 use crate::tiers::cold::writer::to_table_trade;
 use axum::response::sse::Event;
 use cryptorun_archive::export::text::{TimeWriter, write_json_row};
@@ -20,6 +22,11 @@ use std::sync::Arc;
 /// When a stream resumes in another region, it starts this long before the client's last trade, because regions receive
 /// trades in different orders.
 const OVERLAP_US: u64 = 60_000_000;
+
+/// Bounds the events that a stalled client holds.
+const TRADES_PER_STEP: usize = 128;
+/// A longer page is a backlog, which is searched and encoded among the large reads.
+const LIVE_PAGE_TRADES_MAX: usize = 512;
 
 pub struct TradeWatch {
     api: WorkerApi,
@@ -39,20 +46,22 @@ pub struct TradeWatch {
 }
 
 impl TradeWatch {
-    pub fn new(
+    pub async fn new(
         api: &WorkerApi,
         peer: &Peer,
         selection: &Selection,
         after: Option<TradeStreamCursor>,
-    ) -> Self {
+    ) -> Result<Self, QueryError> {
+        let end = api.log.end();
         let (mut tail, mut replay, mut needs_reset) = (api.log.tail(), None, false);
         if let Some(TradeStreamCursor { at, at_us }) = after {
-            match api.log.tail_after(at, at_us) {
+            let log = api.log.clone();
+            match api.budget.run(move || Ok(log.tail_after(at, at_us))).await? {
                 Some(exact) => tail = exact,
                 None => {
                     let from_us = at_us.saturating_sub(OVERLAP_US);
                     let (earlier, reaches) = api.log.tail_since(from_us);
-                    replay = Some((from_us, tail.position()));
+                    replay = Some((from_us, end));
                     (tail, needs_reset) = (earlier, !reaches);
                 }
             }
@@ -61,7 +70,7 @@ impl TradeWatch {
         let (sources, sent_ids) = Default::default();
         let mut watch = Self { api, peer, selection, sources, tail, sent_ids, replay, needs_reset };
         watch.add_new_sources();
-        watch
+        Ok(watch)
     }
 
     /// Adds the selected sources that the worker has begun to follow.
@@ -83,12 +92,27 @@ impl TradeWatch {
         if std::mem::take(&mut self.needs_reset) {
             return Some((vec![(Some(reset_event()), None)], self));
         }
-        let trades = self.tail.next().await.ok()?;
+        let (at, log) = (self.tail.next_page().await, self.api.log.clone());
+        let is_backlog = self.replay.is_some_and(|(_, end)| at < end);
+        let size = if is_backlog { ReadSize::Large } else { ReadSize::Small };
+        let read = || self.api.budget.for_size(size).run(move || Ok(log.read_page(at)?));
+        let page = self.api.stream_work.pages.get(at, read).await.ok()?;
+        if page.trade_count() <= LIVE_PAGE_TRADES_MAX {
+            return self.take(&page);
+        }
+        let budget = self.api.budget.for_size(ReadSize::Large);
+        budget.run(move || Ok(self.take(&page))).await.ok()?
+    }
+
+    fn take(mut self, page: &TradePage) -> Option<(Vec<Step>, Self)> {
         self.api.check_tier(&self.peer, Tier::Hot).ok()?;
         self.add_new_sources();
+        let (trades, last) =
+            self.tail.take(page, |source| self.sent_ids.contains_key(source), TRADES_PER_STEP);
         let (mut steps, mut times) = (Vec::new(), TimeWriter::default());
-        for LoggedTrade { trade, at } in trades {
-            if self.replay.is_some_and(|(from_us, end)| at < end && trade.at_us < from_us) {
+        // The page's last trade advances the cursor even if it is not selected.
+        for LoggedTrade { trade, at } in trades.into_iter().chain(last) {
+            if self.replay.is_some_and(|(from_us, end)| *at < end && trade.at_us < from_us) {
                 continue;
             }
             let mut event = None;
@@ -98,13 +122,11 @@ impl TradeWatch {
                     .check_residency(&trade.source, self.api.access.region_of(&self.peer))
                     .ok()?;
                 let mut json = Vec::new();
-                write_json_row(&mut json, &to_table_trade(&trade), &mut times);
+                write_json_row(&mut json, &to_table_trade(trade), &mut times);
                 event = Some(Event::default().event("trade").data(String::from_utf8_lossy(&json)));
             }
-            steps.push((
-                event,
-                Some(CursorAdvance::Trade(TradeStreamCursor { at, at_us: trade.at_us })),
-            ));
+            let cursor = TradeStreamCursor { at: *at, at_us: trade.at_us };
+            steps.push((event, Some(CursorAdvance::Trade(cursor))));
         }
         Some((steps, self))
     }

@@ -92,7 +92,7 @@ async fn first_request_to_an_idle_worker_gets_current_factors() {
     let (lab, worker) = (&market.lab, market.lab.site(WEST).shared);
     let (api, _folder) = api_of(worker.clone());
     // After a computation of ten seconds, the idle task pauses for several minutes.
-    let occupied = worker.read_pool.occupy().await;
+    let occupied = worker.budget.occupy().await;
     api.keep_factors_ready(Default::default());
     lab.run(10, &[BTC]).await;
     drop(occupied);

@@ -15,7 +15,7 @@ async fn unreadable_file_fails_a_read_and_a_wrong_request_does_not() {
     let (site, table) = (lab.site(WEST), Path::new("cold-global/trades"));
     let (api, _folder) = api_of(site.shared);
     let status = async |path| get_text(&api, user("ana"), path).await.0;
-    let failures = || api.read_pool.health.failures(api.platform.clock.boot());
+    let failures = || api.read_health.failures(api.platform.clock.boot());
     assert_eq!(status("/v1/data/trades?since=soon").await, 400);
     assert_eq!(failures(), None);
 
