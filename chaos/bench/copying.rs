@@ -27,8 +27,11 @@ use cryptorun_worker::replication::access::Access;
 use cryptorun_worker::replication::peers::Regions;
 use cryptorun_worker::replication::server::DataService;
 use cryptorun_worker::tiers::cold::TRADES;
-use cryptorun_worker::tiers::cold::copier::{Copier, MissingFile};
-use cryptorun_worker::tiers::cold::transfer::{FILES_STREAM_KIND, FileServer};
+use cryptorun_worker::tiers::cold::copier::Copier;
+use cryptorun_worker::tiers::cold::copier::FileServer;
+use cryptorun_worker::tiers::cold::errors::MissingFile;
+use cryptorun_worker::tiers::cold::scope::ColdScope;
+use cryptorun_worker::tiers::cold::transfer::FILES_STREAM_KIND;
 use cryptorun_worker::tiers::store::{self, TierStore};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -170,7 +173,8 @@ impl Region {
             Box::new(move |number, at| framed.set_peer(number, at))
         };
         let regions = Regions::new(framed, Arc::clone(&platform.clock), BTreeMap::new(), locate);
-        let copier = Arc::new(Copier::new(scope(), folder, versions, regions));
+        let copier =
+            Copier::new(Arc::new(ColdScope::new(scope(), folder, versions, regions)), None);
         let session = SessionState::new(Arc::clone(&platform.clock));
         session.direct(vec![directive_with_peer(other, String::new())]);
         let access = Access::new(Arc::clone(&session), own, BTreeMap::new());
@@ -214,12 +218,12 @@ impl Region {
             written.push((TRADES.to_owned(), file.clone(), bytes.into()));
             files.push(file);
         }
-        self.copier.folder.put_all(&written)?;
+        self.copier.cold.folder.put_all(&written)?;
         Ok(files)
     }
 
     fn set_peer_address(&self, other: &Region, at: SocketAddr) {
-        self.copier.regions.register_peers(&directive_with_peer(other.name, at.to_string()));
+        self.copier.cold.regions.register_peers(&directive_with_peer(other.name, at.to_string()));
     }
 
     /// Fetches `files` from the peer and returns the elapsed seconds.
@@ -233,7 +237,7 @@ impl Region {
     /// Checks `files` against their hashes and returns the elapsed seconds.
     fn time_verify(&self, files: &[DataFile]) -> Result<f64, BoxError> {
         let begun = SystemClock.boot();
-        let damaged = self.copier.folder.find_damaged_files(TRADES, files.to_vec())?;
+        let damaged = self.copier.cold.folder.find_damaged_files(TRADES, files.to_vec())?;
         if damaged.is_empty() {
             Ok(elapsed_ms(begun) / 1e3)
         } else {

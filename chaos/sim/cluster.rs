@@ -626,6 +626,7 @@ async fn run_with_workers(world: &Arc<World>, cluster: &mut Cluster) {
     }
     if !world.has_violation() && !world.theme.is_directed() {
         data_complete::wait_for_complete_data(world).await;
+        workload::imports::check(world, cluster).await;
         // A hot scope may have begun to move back to its home region during the data check, so wait for convergence
         // again.
         cluster.converge().await;

@@ -18,6 +18,9 @@ const SYMBOLS: [(&str, u64); 3] =
     [("BTC/USD", 1_000_000), ("ETH/USD", 3_000_000), ("XMR/USD", 27_000_000)];
 /// A symbol without a trade in most minutes. Only long runs follow it.
 pub(crate) const QUIET_SYMBOL: (&str, u64) = ("ZEC/USD", 20 * MINUTE_US);
+/// A symbol that no worker follows. Its trades begin days before the run, and are only imported.
+const IMPORTED_SYMBOL: (&str, u64) = ("OLD/USD", 20_000_000);
+const IMPORTED_AGE_US: u64 = 3 * 24 * 60 * MINUTE_US;
 
 /// The faults that are currently injected into the venue.
 #[derive(Default)]
@@ -51,6 +54,10 @@ pub(crate) fn sources() -> Vec<Source> {
     symbols.map(|symbol| Source { venue: VenueId::Kraken, symbol }).collect()
 }
 
+pub(crate) fn imported_source() -> Source {
+    Source { symbol: IMPORTED_SYMBOL.0.parse().expect("a valid symbol"), ..busiest_source() }
+}
+
 /// Returns the source with the most trades.
 pub(crate) fn busiest_source() -> Source {
     sources().swap_remove(0)
@@ -74,7 +81,9 @@ pub(crate) fn trade(source: &Source, id: u64) -> Trade {
         price_scale: PRICE_SCALE,
         qty_scale: QTY_SCALE,
         taker: if noise.is_multiple_of(3) { Side::Sell } else { Side::Buy },
-        at_us: run_start_us() + id.saturating_sub(1) * period_us + noise % (period_us / 2),
+        at_us: first_interval_us(source)
+            + id.saturating_sub(1) * period_us
+            + noise % (period_us / 2),
     }
 }
 
@@ -84,7 +93,7 @@ pub(crate) fn trades(source: &Source, ids: &IdSet) -> Vec<Trade> {
 
 /// Returns the id of the last trade at or before `at_us`, or 0.
 pub(crate) fn last_id(source: &Source, at_us: u64) -> u64 {
-    let Some(elapsed_us) = at_us.checked_sub(run_start_us()) else { return 0 };
+    let Some(elapsed_us) = at_us.checked_sub(first_interval_us(source)) else { return 0 };
     let id = 1 + elapsed_us / mean_trade_interval_us(source);
     id - u64::from(trade(source, id).at_us > at_us)
 }
@@ -96,9 +105,15 @@ pub(crate) fn ids_within(source: &Source, times_us: Range<u64>) -> IdSet {
 }
 
 fn mean_trade_interval_us(source: &Source) -> u64 {
-    let known =
-        SYMBOLS.iter().chain([&QUIET_SYMBOL]).find(|(symbol, _)| *symbol == source.symbol.as_str());
+    let known = SYMBOLS
+        .iter()
+        .chain([&QUIET_SYMBOL, &IMPORTED_SYMBOL])
+        .find(|(symbol, _)| *symbol == source.symbol.as_str());
     known.map_or(MINUTE_US, |(_, period_us)| *period_us)
+}
+
+fn first_interval_us(source: &Source) -> u64 {
+    run_start_us() - if source.symbol.as_str() == IMPORTED_SYMBOL.0 { IMPORTED_AGE_US } else { 0 }
 }
 
 fn run_start_us() -> u64 {

@@ -126,8 +126,7 @@ impl Reader {
         if sink.view().replicated_seq >= sink.view().end.seq {
             return Ok(found.trades);
         }
-        let files =
-            replica.copier.versions.run_query(|store| store.live_files(trades::TABLE)).await;
+        let files = replica.cold.versions.run_query(|store| store.live_files(trades::TABLE)).await;
         let root = removed_scopes::scope_folder(&cold_scope()).join(trades::TABLE);
         for file in files.map_err(|error| error.to_string())?.into_iter().map(|it| it.file) {
             let bytes = self.worker.disk.read(&root.join(file.path())).ok();

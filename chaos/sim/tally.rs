@@ -65,6 +65,8 @@ pub const FAULTS: &[(&str, &str)] = &[
     ("pair_removed", "a running worker was assigned its scopes without one pair"),
     ("pair_unsubscribed", "a feed dropped a removed pair while it kept the others"),
     ("pair_returned", "a running worker was assigned a removed pair again"),
+    ("imported", "a batch of old trades was imported"),
+    ("import_reverted", "an import was reverted"),
     ("late_joiner", "a worker first started long after the others"),
     ("bit_flip", "one bit of a table file was flipped"),
     ("clock_jump", "a worker's wall clock jumped by two days"),

@@ -3,6 +3,7 @@
 //!
 //! An operation without a response is retried with the same idempotency key, or its outcome stays unknown.
 
+pub(crate) mod imports;
 mod roster;
 
 use crate::api_client::{self, RequestError, call_api};
@@ -11,6 +12,7 @@ use crate::invariants::Event;
 use crate::net::spawn;
 use crate::network::{USER, region_id_of};
 use crate::signing::{self, Signing};
+use crate::world::Theme;
 use crate::world::World;
 use cryptorun_control::caller::Caller;
 use cryptorun_control::problem::RequestFailure;
@@ -26,6 +28,7 @@ use cryptorun_core::wire::{
     Accepted, PauseRequest, PromotionRequest, ReasonRequest, ReconcileRequest,
 };
 use cryptorun_linearizability::history::{Operation, OperationKind};
+use futures_util::FutureExt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -36,7 +39,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 const REGISTER_PAUSE_MS: u64 = 3_600_000;
 
 /// Spawns the clients that read and write the registers. Also spawns the simulated operators, unless this kind of run
-/// requires that no lease moves, and the users who change the roster, if approvals are signed.
+/// requires that no lease moves, the users who change the roster, if approvals are signed, and in some runs a user who
+/// imports trades.
 pub(crate) fn start(world: &Arc<World>) -> Vec<JoinHandle<()>> {
     let mut tasks = Vec::new();
     for n in 1..=3 {
@@ -45,6 +49,9 @@ pub(crate) fn start(world: &Arc<World>) -> Vec<JoinHandle<()>> {
     if !world.theme.is_quiet() {
         tasks.push(spawn(world, run_operator(world.clone(), USER + 1)));
         tasks.push(spawn(world, run_operator(world.clone(), USER + 2)));
+    }
+    if world.theme == Theme::All && world.random_below(2) == 0 {
+        tasks.push(spawn(world, imports::run(world.clone()).map(drop)));
     }
     if world.signing != Signing::Off {
         tasks.push(spawn(world, roster::run(world.clone())));

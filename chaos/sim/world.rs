@@ -201,6 +201,7 @@ pub(crate) struct State {
     /// The grant that the workers are told of while the leader is dishonest.
     pub forged_grant: Option<ForgedGrant>,
     pub stopping: bool,
+    pub imports: crate::workload::imports::Acknowledged,
     last_lifetime_id: u64,
     pub first_apply: AppliedIndexTracker,
     invariants: Invariants,

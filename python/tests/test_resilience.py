@@ -45,6 +45,18 @@ def test_a_stream_reads_the_trades_that_its_worker_did_not_send(market, is_reset
     assert len(set(ids)) == 20
 
 
+def test_a_busy_worker_is_asked_again_after_the_wait_that_it_names(market, monkeypatch):
+    pauses = []
+    monkeypatch.setattr(time, "sleep", pauses.append)
+
+    def request(_):
+        if not pauses:
+            raise cryptorun.Refused(429, "too_many_requests", "busy", 7)
+        return "served"
+
+    assert (market._regions.call(request), pauses) == ("served", [7])
+
+
 def test_a_stream_starts_before_the_trades_that_wait_for_their_sync(market):
     with market.stream("BTC/USD", venues="kraken", events="trades") as stream:
         assert stream._started_at < datetime.now(UTC) - timedelta(seconds=1)

@@ -17,7 +17,6 @@ use cryptorun_worker::app::backup::{
     Destination, Manifest,
 };
 use cryptorun_worker::app::settings::{WorkerSettings, read_worker};
-use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -348,8 +347,7 @@ fn no_own_backup(catalog: &Catalog) -> Failure {
 
 /// Only the owner of the data folder may write to it, because the worker could not use files of another user.
 fn belongs_to_another_user(settings: &WorkerSettings) -> bool {
-    std::fs::metadata(&settings.data)
-        .is_ok_and(|it| it.uid() != rustix::process::geteuid().as_raw())
+    cryptorun_platform::disk::private::ensure_own_folder(&settings.data, "lock").is_err()
 }
 
 fn progress_reporter(screen: &mut Screen) -> impl FnMut(&str) {

@@ -2,5 +2,6 @@
 
 pub mod checkpoint;
 pub mod external_spans;
+pub mod note;
 pub mod schema;
 pub mod version;

@@ -326,7 +326,8 @@ async fn while_busy<T, F: Future<Output = Result<T, SendError>>>(
     loop {
         let response = send().await?;
         let busy = reply(&response).filter(|it| it.status == 429);
-        let wait = busy.and_then(|it| it.header("retry-after")?.parse().ok()).map(Duration::from_secs);
+        let wait =
+            busy.and_then(|it| it.header("retry-after")?.parse().ok()).map(Duration::from_secs);
         match wait.filter(|it| *it < deadline.saturating_duration_since(Instant::now())) {
             Some(wait) => tokio::time::sleep(wait).await,
             None => return Ok(response),

@@ -12,7 +12,7 @@ use crate::watch::LeaseWatch;
 use crate::{clock_sync, controller, detector, metrics, notifier, revocations, upkeep};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Timing;
-use cryptorun_platform::disk::DiskLock;
+use cryptorun_platform::disk::{DiskLock, private};
 use cryptorun_platform::framed::{self, CalledBack, FramedPeers, serve_framed};
 use cryptorun_platform::https::HttpsClient;
 use cryptorun_platform::identity::IdentityClass;
@@ -136,6 +136,7 @@ impl NodeStartError {
 /// Creates the data folder and locks it against other processes.
 fn lock_data_dir(platform: &Platform, path: &Path) -> Result<Box<dyn DiskLock>, NodeStartError> {
     let failed = |source| NodeStartError::Data { path: path.to_owned(), source };
+    private::ensure_own_folder(path, "lock").map_err(failed)?;
     platform.disk.create_dir_all(Path::new("")).map_err(failed)?;
     platform.disk.lock(Path::new("lock")).map_err(|source| match source.kind() {
         io::ErrorKind::WouldBlock => NodeStartError::InUse { path: path.to_owned() },

@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use cryptorun_core::types::time::WallTime;
 
 pub use real::RealDisk;
-pub use sim::{CrashSurvival, DiskFault, SimDisk};
+pub use sim::{Access, CrashSurvival, DeniedAccess, DiskFault, SimDisk};
 pub use space_watch::SpaceWatch;
 pub use stream::FileStream;
 

@@ -69,14 +69,16 @@ impl ThreadPool {
         Ok(Self { handle: runtime.handle().clone(), runtime: Some(runtime) })
     }
 
-    /// Polls `future` as if on this pool, so that the pool gets the sockets and the tasks that it creates.
+    /// Calls `work` as if on this pool, so that the pool gets the sockets and the tasks that it creates.
+    pub fn within<T>(&self, work: impl FnOnce() -> T) -> T {
+        let _entered = self.handle.enter();
+        work()
+    }
+
+    /// Works like [`Self::within`], for a future.
     pub async fn run<T>(&self, future: impl Future<Output = T>) -> T {
         let mut future = std::pin::pin!(future);
-        std::future::poll_fn(|context| {
-            let _entered = self.handle.enter();
-            future.as_mut().poll(context)
-        })
-        .await
+        std::future::poll_fn(|context| self.within(|| future.as_mut().poll(context))).await
     }
 }
 

@@ -5,6 +5,7 @@
 //!
 //! | layer | content |
 //! | --- | --- |
+//! | [`supervisor`] | starts background tasks, and tracks their failures |
 //! | [`storage`] | the event log, and the fenced log: a hash chain of batches that rejects stale tokens |
 //! | [`replication`] | copies a fenced log between regions, and decides who may read |
 //! | [`scope`] | carries out directives and schedules checks, for any tier |
@@ -21,6 +22,7 @@ pub mod query;
 pub mod replication;
 pub mod scope;
 pub mod storage;
+pub mod supervisor;
 #[cfg(feature = "test-util")]
 pub mod testkit;
 pub mod tiers;

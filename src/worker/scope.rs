@@ -9,7 +9,6 @@
 //! 2. A restrictive directive interrupts any wait. A `Primary` directive alone permits nothing.
 
 pub mod conflict;
-pub mod job;
 pub mod primary_writer;
 pub mod refill;
 pub mod roster;

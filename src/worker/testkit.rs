@@ -135,6 +135,7 @@ pub struct TestWorkersState {
     /// The `scrub_every` setting, which is the interval between scans for damaged data; defaults to ten seconds. These
     /// scans dominate the run time of long tests.
     pub scrub_every: Option<&'static str>,
+    pub writes_csv: bool,
     pub merge_order: Option<(ScopeId, Order)>,
     pub merged_at: Option<WallTime>,
     pub partition_writes: PartitionWrites,
@@ -242,6 +243,7 @@ impl TestWorkers {
         disk: SimDisk,
     ) -> Result<Worker, WorkerError> {
         let seal_every = self.state().seal_every.unwrap_or("2s");
+        let writes_csv = self.state().writes_csv;
         let scrub_every = self.state().scrub_every.unwrap_or("10s");
         let data_dir = self.state().data_dir.as_ref().map(|data_dir| data_dir.path().join(region));
         for folder in
@@ -251,7 +253,7 @@ impl TestWorkers {
         }
         let yaml = format!(
             "region: {region}\ndata: data\ntls: {{ cert: c, key: k, ca: a }}\ncontrol: ['127.0.0.1:1']\n\
-             seal_every: {seal_every}\ncold: {{ commit_every: 5s, look_every: 10s }}\nscrub_every: {scrub_every}\n\
+             seal_every: {seal_every}\ncold: {{ commit_every: 5s, look_every: 10s, csv: {writes_csv} }}\nscrub_every: {scrub_every}\n\
              scopes:\n  warm/global: {{ symbols: [{symbols}] }}\n  cold/global: {{ symbols: [{symbols}] }}\n{}",
             self.state().yaml
         );
@@ -320,7 +322,7 @@ impl TestWorkers {
         for handle in site.shared.handles.values() {
             match &handle.rows {
                 ScopeData::Candles(it) => it.query_blocking(close),
-                ScopeData::Tables(it) => it.copier.versions.run_query_blocking(close),
+                ScopeData::Tables(it) => it.cold.versions.run_query_blocking(close),
                 ScopeData::None => {}
             }
         }
@@ -681,10 +683,10 @@ impl TestWorkers {
         let sites = self.state().sites.clone();
         for (region, site) in sites {
             assert_eq!(self.incomplete_candles(region, symbol).await, 0, "{region}");
-            let (copier, mut stored) = (&site.tables().copier, Vec::new());
-            for kept in copier.versions.run_query(|store| store.live_files("trades")).await.unwrap()
+            let (tables, mut stored) = (&site.tables().cold, Vec::new());
+            for kept in tables.versions.run_query(|store| store.live_files("trades")).await.unwrap()
             {
-                let rows = copier.read_trades("trades", &kept.file).await.unwrap().into_iter();
+                let rows = tables.read_trades("trades", &kept.file).await.unwrap().into_iter();
                 stored.extend(
                     rows.filter(|it| it.symbol.as_str() == symbol).map(|it| (it.id, it.price)),
                 );

@@ -8,8 +8,18 @@ use std::path::Path;
 /// The modules of `core`, lowest layer first. Each module may import only the modules listed before it, so there can be
 /// no cycle.
 const CORE_LAYERS: &[&str] = &["types", "model", "machine", "migrate", "controller", "wire"];
-const WORKER_LAYERS: &[&str] =
-    &["run_blocking", "ingest", "storage", "replication", "scope", "tiers", "query", "api", "app"];
+const WORKER_LAYERS: &[&str] = &[
+    "run_blocking",
+    "ingest",
+    "supervisor",
+    "storage",
+    "replication",
+    "scope",
+    "tiers",
+    "query",
+    "api",
+    "app",
+];
 const TIER_LAYERS: &[&str] = &[
     "symbol_map",
     "source_map",
@@ -29,6 +39,52 @@ const TIER_LAYERS: &[&str] = &[
     "cold",
     "store",
     "handle",
+];
+const COLD_LAYERS: &[&str] = &[
+    "sharing",
+    "storage",
+    "bucket",
+    "versions",
+    "folder",
+    "checkpoints",
+    "incoming",
+    "errors",
+    "import",
+    "scope",
+    "submit",
+    "transfer",
+    "throttle",
+    "progress",
+    "fetch_claims",
+    "copier",
+    "candle_archive",
+    "closed",
+    "samples",
+    "rollup",
+    "compaction",
+    "writer",
+    "fetch",
+    "replica",
+    "lost_files",
+    "validator",
+    "assemble",
+    "tests",
+];
+const WARM_LAYERS: &[&str] = &[
+    "candle",
+    "batch",
+    "union",
+    "cache",
+    "damage",
+    "store",
+    "extent",
+    "isolated_rows",
+    "candles",
+    "retention",
+    "reconcile",
+    "followed_symbols",
+    "feeder",
+    "validator",
 ];
 const ARCHIVE_LAYERS: &[&str] = &[
     "InvalidOption",
@@ -82,6 +138,8 @@ const PLACES: &[(&str, &[&str], &[&str])] = &[
     ("src/core", &[], CORE_LAYERS),
     ("src/worker", &[], WORKER_LAYERS),
     ("src/worker", &["tiers"], TIER_LAYERS),
+    ("src/worker", &["tiers", "cold"], COLD_LAYERS),
+    ("src/worker", &["tiers", "warm"], WARM_LAYERS),
     ("src/archive", &[], ARCHIVE_LAYERS),
     ("src/control", &[], CONTROL_LAYERS),
 ];
@@ -97,11 +155,15 @@ fn layers_import_only_lower_layers() {
             if module != ["lib"] && !module.contains(&"testkit") {
                 let source = std::fs::read_to_string(&file).unwrap();
                 let upward = upward_imports(parent, layers, &module, &source).into_iter();
+                // A tier's own file holds the constants and helpers that all of its modules use.
+                let is_module =
+                    |name: &String| root.join(parent.join("/")).join(format!("{name}.rs")).exists();
+                let upward = upward.filter(|name| parent.len() < 2 || is_module(name));
                 violations.extend(upward.map(|to| format!("{} imports {to}", file.display())));
                 checked += 1;
             }
         }
-        assert!(checked > 50, "only {checked} files were found in {folder} {parent:?}");
+        assert!(checked > 20, "only {checked} files were found in {folder} {parent:?}");
         assert!(violations.is_empty(), "{}", violations.join("\n"));
     }
 }
@@ -157,6 +219,40 @@ fn only_known_parts_of_the_worker_open_connections() {
         "tiers/fanout.rs",
         "tiers/venues.rs",
         "tiers/venues/memory.rs",
+    ];
+    assert_eq!(names, known.map(str::to_owned).into());
+}
+
+/// The worker's `Platform::spawn` is its supervisor. The threads in these files report to the task that waits for them.
+#[test]
+fn worker_starts_tasks_only_through_its_supervisor() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/worker");
+    let starts_tasks = |file: &std::path::PathBuf| {
+        let source = std::fs::read_to_string(file).unwrap();
+        let code = source.split("#[cfg(test)]\nmod tests {").next().unwrap();
+        let ways = [
+            "tokio::spawn",
+            "task::spawn(",
+            "JoinSet",
+            "TokioSpawn",
+            "ThreadPool",
+            "runtime.spawn",
+            "thread::",
+        ];
+        ways.iter().any(|it| code.contains(it))
+    };
+    let files = source_files(&root).into_iter().filter(starts_tasks);
+    let names = files.map(|it| it.strip_prefix(&root).unwrap().display().to_string());
+    let names: BTreeSet<_> =
+        names.filter(|it| !it.contains("test") && !it.starts_with("app/backup")).collect();
+    let known = [
+        "api/routes.rs",
+        "app/run.rs",
+        "storage/event_log/retention.rs",
+        "tiers/cold/bucket/client.rs",
+        "tiers/cold/incoming.rs",
+        "tiers/cold/storage.rs",
+        "tiers/venues.rs",
     ];
     assert_eq!(names, known.map(str::to_owned).into());
 }

@@ -27,6 +27,7 @@ use cryptorun_worker::storage::fenced_log::record::{BatchHeader, BatchKind, Batc
 use cryptorun_worker::tiers::cold::TRADES;
 use cryptorun_worker::tiers::cold::copier::Copier;
 use cryptorun_worker::tiers::cold::folder::Folder;
+use cryptorun_worker::tiers::cold::scope::ColdScope;
 use cryptorun_worker::tiers::cold::versions::{SharedVersionStore, VersionEntry};
 use cryptorun_worker::tiers::cold::writer::TableWriter;
 use cryptorun_worker::tiers::sources::ScopeSources;
@@ -96,7 +97,7 @@ pub async fn measure_folder(folder: &Path) -> Result<TableMetrics, BoxError> {
     let clock = Arc::clone(&platform.clock);
     let regions =
         Regions::new(Arc::new(NoPeers), Arc::clone(&clock), BTreeMap::new(), Box::new(|_, _| {}));
-    let copier = Arc::new(Copier::new(scope(), tables, versions, regions));
+    let copier = Copier::new(Arc::new(ColdScope::new(scope(), tables, versions, regions)), None);
     let sources = ScopeSources::fixed([btc_usd()].into());
     let mut writer = TableWriter::new(consumer, sources, copier, clock, None, RETENTION);
 
@@ -162,7 +163,9 @@ async fn write_table_history(folder: &Path, days: u64) -> Result<(), BoxError> {
             let settings = Some(settings).filter(|_| number == 0);
             let files = vec![file];
             let version = Version {
-                notes: Default::default(),
+                note: Default::default(),
+                disowned: Default::default(),
+                clock_offset_ms: None,
                 number,
                 at,
                 token,

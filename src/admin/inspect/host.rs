@@ -9,6 +9,7 @@ use rustix::fs::{Access, access, statvfs};
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const GIB: u64 = 1 << 30;
@@ -42,6 +43,16 @@ pub(super) fn check_disk(process: &Process<'_>) -> Option<Finding> {
             probe.fail(message, format!("chown -R {uid} {}", shell_quote(path.display()))),
         );
     }
+    let lock = path.join("lock").metadata().ok();
+    if let Some(uid) = lock.map(|it| if found.uid() == 0 { it.uid() } else { found.uid() })
+        && let Some((file, owner)) = file_of_another_user(&path, uid)
+    {
+        let message =
+            format!("{} belongs to user {owner}, so the process cannot use it", file.display());
+        return Some(
+            probe.fail(message, format!("chown -R {uid} {}", shell_quote(path.display()))),
+        );
+    }
     let free = match statvfs(folder) {
         Ok(space) => space.f_bavail.saturating_mul(space.f_frsize),
         Err(error) => {
@@ -56,6 +67,17 @@ pub(super) fn check_disk(process: &Process<'_>) -> Option<Finding> {
         ..FREE_BYTES_MIN => probe.fail(message, fix),
         FREE_BYTES_MIN..FREE_BYTES_LOW => probe.warn(message, fix),
         _ => probe.ok(format!("writable, {message}")),
+    })
+}
+
+/// Returns a file or folder below `folder` that only a user other than `uid` may use, and that user.
+fn file_of_another_user(folder: &Path, uid: u32) -> Option<(PathBuf, u32)> {
+    let mut entries = folder.read_dir().ok()?.flatten().filter(|it| it.file_name() != "lost+found");
+    entries.find_map(|entry| match entry.metadata().ok()? {
+        it if uid != 0 && it.uid() != uid && it.mode() & 0o044 == 0 => {
+            Some((entry.path(), it.uid()))
+        }
+        it => it.is_dir().then(|| file_of_another_user(&entry.path(), uid))?,
     })
 }
 

@@ -28,6 +28,7 @@ impl DataFolder {
         let unusable = |error: io::Error| {
             Failure::check_hint(format!("cannot use {}: {error}", path.display()), OTHER_FOLDER)
         };
+        private::ensure_own_folder(&path, START_LOCK_FILE).map_err(unusable)?;
         let mut entries = path.read_dir().into_iter().flatten().flatten();
         if !path.join(START_LOCK_FILE).exists() && entries.any(|it| it.file_name() != "lost+found")
         {

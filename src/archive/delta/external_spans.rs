@@ -88,8 +88,8 @@ struct OwnedSpan {
 impl SpanHistory {
     /// Applies the table's next version.
     pub fn apply(&mut self, version: &Version) {
-        let import = version.notes.import.as_ref().map(|it| it.id.as_str());
-        for (key, minutes) in &version.notes.released {
+        let import = version.note.import().map(|it| it.id.as_str());
+        for (key, minutes) in version.note.released() {
             let Some(key) = SpanKey::parse(key) else { continue };
             for minutes in minutes {
                 self.release(&key, import, &to_times(minutes), version.number);

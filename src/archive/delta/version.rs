@@ -7,11 +7,9 @@
 //!  1. `parse(number, render()) == version`, and a data file's path never leaves the table's folder.
 //!  2. Each entry contains the hash of the log before it, so equal head hashes mean equal histories.
 
-use crate::break_decisions::BreakDecision;
+use crate::delta::note::{Ids, VersionNote};
 use crate::delta::schema::{description, schema};
-use crate::fetch::FetchPlan;
 use crate::file::scan::Selection;
-use crate::imports::{ImportKind, ImportPhase};
 use cryptorun_core::types::chain::Chain;
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::time::WallTime;
@@ -22,14 +20,6 @@ use serde_json::json;
 use std::collections::BTreeMap;
 
 const DAY_S: u64 = 24 * 60 * 60;
-
-/// Ranges of the numbers that identify a table's rows, keyed by source, such as `kraken:BTC/USD`. The numbers are trade
-/// ids for trades, seconds for quotes, and minutes for candles. For external candles, the key is a
-/// [`crate::delta::external_spans::SpanKey`].
-///
-/// For candles, the map also has one key per fencing token, with the sequence numbers of the warm log records that the
-/// candles came from.
-pub type Ids = BTreeMap<String, Vec<IdSpan>>;
 
 /// One commit to a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,67 +35,17 @@ pub struct Version {
     /// metadata.
     pub settings: Option<TableSettings>,
     /// The files that this version adds. They hold the rows of the `replaced` files if there are any, and new rows
-    /// otherwise. A version that has `replaced` files but adds none records the loss of those files, unless
-    /// `notes.corrects` is set.
+    /// otherwise. A version that has `replaced` files but adds none records the loss of those files, unless its note
+    /// corrects rows.
     pub files: Vec<DataFile>,
     pub replaced: Vec<DataFile>,
     /// The ids of the rows in the added files.
     pub ids: Ids,
-    pub notes: VersionNotes,
-}
-
-/// Optional metadata that only some versions have.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VersionNotes {
-    /// The ids of trades in lost files. The table may store these trades again.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub released: Ids,
-    /// Whether the added files hold the rows of the replaced files with some rows corrected or removed.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub corrects: bool,
-    /// The offset of the writer's wall clock, if it exceeded the warning threshold.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub clock_offset_ms: Option<i64>,
-    /// The import whose rows this version adds or reverts.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub import: Option<ImportNote>,
+    pub note: VersionNote,
     /// Trade ids that no longer belong to an import, keyed by `IMPORT_ID SOURCE`.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub disowned: Ids,
-    /// By source, the minutes since 1970 whose candles must be rebuilt from imported trades.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub stale: Ids,
-    /// By source, the minutes whose candles were rebuilt from imported trades in the same log record as this version,
-    /// and so need no further rebuild.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub rebuilt: Ids,
-}
-
-/// The part of an import that one version adds or reverts.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ImportNote {
-    pub id: String,
-    /// The user who imported or reverted.
-    pub by: String,
-    /// The names of the imported files.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub name: String,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub reverts: bool,
-    /// The rows that were added or removed, by source.
-    pub rows: BTreeMap<String, u64>,
-    /// Absent in the notes of releases before 0.4.0, whose imports are all of trades.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub kind: Option<ImportKind>,
-    /// Absent if the client does not announce the import's end. In a revert of candles, it marks the last step.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub phase: Option<ImportPhase>,
-    /// The request of a fetch, which the next holder continues. It replaces the plan of an earlier version.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub fetch: Option<FetchPlan>,
-    /// A note with a decision is no import.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub price_break: Option<BreakDecision>,
+    /// The offset of the writer's wall clock, if it exceeded the warning threshold.
+    pub clock_offset_ms: Option<i64>,
 }
 
 /// The table properties in the Delta Lake metadata.
@@ -286,8 +226,12 @@ struct CryptorunCommitInfo {
     token: Token,
     previous: Hash,
     ids: BTreeMap<String, Vec<(u64, u64)>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    clock_offset_ms: Option<i64>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    disowned: Ids,
     #[serde(flatten)]
-    notes: VersionNotes,
+    note: VersionNote,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -353,7 +297,7 @@ impl Version {
 
     /// Returns whether the version removes files of which no copy is left.
     pub fn drops_lost_files(&self) -> bool {
-        !self.replaced.is_empty() && self.files.is_empty() && !self.notes.corrects
+        !self.replaced.is_empty() && self.files.is_empty() && !self.note.corrects()
     }
 
     /// Encodes the version as a log entry. The bytes are the same in every region.
@@ -365,7 +309,7 @@ impl Version {
     /// release.
     pub fn render_with_schema(&self, table: &str, schema: &str) -> Vec<u8> {
         let (operation, parameters) = match (self.rewrites_files(), self.drops_lost_files()) {
-            _ if self.notes.corrects => ("UPDATE", json!({})),
+            _ if self.note.corrects() => ("UPDATE", json!({})),
             (true, _) => ("OPTIMIZE", json!({})),
             (_, true) => ("DELETE", json!({})),
             _ => ("WRITE", json!({ "mode": "Append" })),
@@ -380,7 +324,9 @@ impl Version {
             cryptorun: CryptorunCommitInfo {
                 token: self.token,
                 previous: self.previous_hash,
-                notes: self.notes.clone(),
+                clock_offset_ms: self.clock_offset_ms,
+                disowned: self.disowned.clone(),
+                note: self.note.clone(),
                 ids: self.ids.iter().map(|(source, ids)| (source.clone(), pairs(ids))).collect(),
             },
         }))];
@@ -392,7 +338,7 @@ impl Version {
             })));
         }
         actions.extend(self.settings.map(|it| Action::MetaData(it.metadata(table, schema))));
-        let data_change = !self.rewrites_files() || self.notes.corrects;
+        let data_change = !self.rewrites_files() || self.note.corrects();
         actions.extend(self.replaced.iter().map(|file| {
             let (deletion_timestamp, extended_file_metadata) = (self.at.0, true);
             let file = file.info();
@@ -429,10 +375,29 @@ impl Version {
         let spans = |ids: Vec<(u64, u64)>| {
             ids.into_iter().map(|(first, last)| IdSpan { first, last }).collect()
         };
-        let CryptorunCommitInfo { token, previous: previous_hash, ids, notes } = info.cryptorun;
+        let CryptorunCommitInfo {
+            token,
+            previous: previous_hash,
+            ids,
+            note,
+            disowned,
+            clock_offset_ms,
+        } = info.cryptorun;
         let ids = ids.into_iter().map(|(source, ids)| (source, spans(ids))).collect();
         let at = WallTime(info.in_commit_timestamp);
-        Ok(Self { number, at, token, previous_hash, settings, files, replaced, ids, notes })
+        Ok(Self {
+            number,
+            at,
+            token,
+            previous_hash,
+            settings,
+            files,
+            replaced,
+            ids,
+            note,
+            disowned,
+            clock_offset_ms,
+        })
     }
 }
 
@@ -496,7 +461,9 @@ mod tests {
             csv_of: None,
         };
         Version {
-            notes: Default::default(),
+            note: Default::default(),
+            disowned: Default::default(),
+            clock_offset_ms: None,
             number,
             at: WallTime(1_766_000_100_000),
             token: Token { incarnation: 0, epoch: 3 },

@@ -247,3 +247,17 @@ async fn refusals_keep_their_message_and_map_to_exit_codes() {
         assert_eq!((ran.exit, ran.err), (exit, format!("{prefix}: so and so\n")), "{kind}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn busy_server_is_asked_again_after_the_wait_that_it_names() {
+    let begun = tokio::time::Instant::now();
+    let answer = get(move || async move {
+        match begun.elapsed() < Duration::from_secs(5) {
+            true => (StatusCode::TOO_MANY_REQUESTS, [(header::RETRY_AFTER, "3")]).into_response(),
+            false => Json(7).into_response(),
+        }
+    });
+    let cluster = MockCluster::with_routes([("/v1/number", answer)]);
+    assert_eq!(cluster.client().get::<u8>("/v1/number").await.ok(), Some(7));
+    assert_eq!((begun.elapsed().as_secs(), cluster.sent_requests().len()), (6, 3));
+}

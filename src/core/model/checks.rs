@@ -41,11 +41,13 @@ pub enum Check {
     Storage,
     /// The worker's event log and coverage record have no unrepaired damage.
     EventLog,
+    /// None of the background tasks that work on the copy or on the worker's own files keeps failing.
+    Tasks,
 }
 
 impl Check {
     /// All checks, in display order.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::Chain,
         Self::Writable,
         Self::Schema,
@@ -59,6 +61,7 @@ impl Check {
         Self::Coverage,
         Self::Storage,
         Self::EventLog,
+        Self::Tasks,
     ];
 
     /// Returns the name in reports and output.
@@ -77,6 +80,7 @@ impl Check {
             Self::Coverage => "coverage",
             Self::Storage => "storage",
             Self::EventLog => "event_log",
+            Self::Tasks => "tasks",
         }
     }
 
@@ -87,7 +91,9 @@ impl Check {
     pub fn blocks(self, kind: Kind) -> bool {
         match self {
             Self::Chain | Self::Writable => true,
-            Self::Schema | Self::Structure | Self::Digest | Self::Cache => kind != Kind::Emergency,
+            Self::Schema | Self::Structure | Self::Digest | Self::Cache | Self::Tasks => {
+                kind != Kind::Emergency
+            }
             Self::Files | Self::Storage => kind == Kind::Switchover,
             Self::Recompute | Self::Staleness | Self::Anomaly | Self::Coverage | Self::EventLog => {
                 false
@@ -101,7 +107,7 @@ impl Check {
         matches!(self, Self::Staleness | Self::Coverage)
     }
 
-    /// Returns whether a failure means that stored data is damaged or incomplete.
+    /// Returns whether a failure means that stored data is damaged, incomplete or no longer maintained.
     pub fn is_about_integrity(self) -> bool {
         !matches!(self, Self::Writable | Self::Staleness | Self::Anomaly)
     }

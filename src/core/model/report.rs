@@ -120,6 +120,8 @@ pub struct ScopeReport {
     /// Absent if the worker takes no backups.
     pub backup: Option<BackupState>,
     pub newer_history: Option<NewerHistory>,
+    /// In a cold scope, the time up to which the versions that readers can open are proven.
+    pub published_to: Option<WallTime>,
     /// The recent failure of an application's program.
     pub program_failure: Option<String>,
     /// Absent unless the process runs a scheduled job.

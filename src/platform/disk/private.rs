@@ -2,9 +2,9 @@
 //!
 //! Used for files that bypass [`super::Disk`], such as third-party databases and files exported for users.
 
-use std::fs::{DirBuilder, File, OpenOptions, Permissions};
+use std::fs::{DirBuilder, File, Metadata, OpenOptions, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
 /// Permission bits for the group and other users.
@@ -15,6 +15,25 @@ pub fn create(path: &Path) -> io::Result<File> {
     let file = options().truncate(true).open(path)?;
     restrict_file_to_owner(&file)?;
     Ok(file)
+}
+
+/// Refuses a data folder of another user, because that user's process could not use the files that this one creates.
+/// `lock` names a file that each process creates there. A volume that belongs to root, and that a group may write, is
+/// accepted.
+pub fn ensure_own_folder(folder: &Path, lock: &str) -> io::Result<()> {
+    let user = rustix::process::geteuid().as_raw();
+    for path in [folder.to_owned(), folder.join(lock)] {
+        let is_shared = |it: &Metadata| it.is_dir() && it.mode() & 0o022 != 0 && user != 0;
+        if let Some(found) = path.metadata().ok().filter(|it| it.uid() != user && !is_shared(it)) {
+            let (owner, path, folder) = (found.uid(), path.display(), folder.display());
+            let text = format!(
+                "{path} belongs to user {owner}, and this process runs as user {user}; run it as that user, or, if \
+                 {user} is the service's user: chown -R {user} {folder}"
+            );
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
+        }
+    }
+    Ok(())
 }
 
 /// Writes a whole file with owner-only permissions.

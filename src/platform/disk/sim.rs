@@ -45,6 +45,17 @@ pub enum DiskFault {
     Denied,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    Read,
+    List,
+    /// A file is moved to this path.
+    Replace,
+    Remove,
+}
+
+pub type DeniedAccess = fn(Access, &str) -> bool;
+
 /// One process's handle to a simulated disk. Clones belong to the same process.
 #[derive(Clone)]
 pub struct SimDisk {
@@ -63,6 +74,7 @@ struct State {
     pending: Vec<Pending>,
     locks: BTreeSet<PathBuf>,
     fault: Option<(u64, DiskFault)>,
+    denied: Option<DeniedAccess>,
     capacity: Option<u64>,
     reported_space: Option<DiskSpace>,
     changes: u64,
@@ -121,6 +133,17 @@ impl SimDisk {
     /// one with `fault`.
     pub fn fail_after(&self, after: u64, fault: DiskFault) {
         lock(&self.state).fault = Some((after, fault));
+    }
+
+    /// Denies the accesses that `is_denied` selects, as if another user owned their files. `None` allows all again.
+    pub fn deny(&self, is_denied: Option<DeniedAccess>) {
+        lock(&self.state).denied = is_denied;
+    }
+
+    fn check_access(&self, access: Access, path: &Path) -> io::Result<()> {
+        let is_denied =
+            lock(&self.state).denied.is_some_and(|it| it(access, &path.to_string_lossy()));
+        if is_denied { Err(io::ErrorKind::PermissionDenied.into()) } else { Ok(()) }
     }
 
     pub fn clear_fault(&self) {
@@ -409,6 +432,7 @@ impl Disk for SimDisk {
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
+        self.check_access(Access::List, dir)?;
         let state = self.live_state()?;
         if !state.dirs.contains(dir) {
             return Err(io::ErrorKind::NotFound.into());
@@ -442,6 +466,7 @@ impl Disk for SimDisk {
     }
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        self.check_access(Access::Read, path)?;
         let state = self.live_state()?;
         Ok(state.files[&state.find(path)?].visible.clone())
     }
@@ -462,12 +487,14 @@ impl Disk for SimDisk {
             state.change_names(None, Some((path.to_path_buf(), inode)));
             inode
         } else {
+            self.check_access(Access::Read, path)?;
             self.live_state()?.find(path)?
         };
         Ok(Box::new(SimFile { disk: self.clone(), inode, open }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.check_access(Access::Replace, to)?;
         let mut state = self.begin_change()?;
         let inode = state.find(from)?;
         state.change_names(Some(from.to_path_buf()), Some((to.to_path_buf(), inode)));
@@ -475,6 +502,7 @@ impl Disk for SimDisk {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
+        self.check_access(Access::Remove, path)?;
         let mut state = self.begin_change()?;
         state.find(path)?;
         state.change_names(Some(path.to_path_buf()), None);

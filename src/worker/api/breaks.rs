@@ -8,7 +8,7 @@ use crate::ingest::model::Symbol;
 use axum::Json;
 use bytes::Bytes;
 use cryptorun_archive::break_decisions::BreakDecision;
-use cryptorun_archive::delta::version::ImportNote;
+use cryptorun_archive::delta::note::{BreakNote, VersionNote};
 use cryptorun_archive::import::batch::format_import_id;
 use cryptorun_archive::import::source::VenueName;
 use cryptorun_archive::interval::Interval;
@@ -50,7 +50,13 @@ pub(super) async fn decide(
     let name = format!("{} the price break of {source} at {time}", verdict.as_str());
     audit(&api, &peer, id, "decide_break", name.clone()).await?;
     let (id, by) = (format_import_id(api.platform.random.next_u64()), peer.id.id.clone());
-    let price_break = Some(decision.clone());
-    scope.write_note(ImportNote { id, by, name, price_break, ..ImportNote::default() }).await?;
+    scope
+        .write_note(VersionNote::PriceBreak(BreakNote {
+            id,
+            by,
+            summary: name,
+            decision: decision.clone(),
+        }))
+        .await?;
     Ok(Json(decision))
 }

@@ -76,7 +76,7 @@ async fn mark_file_lost(ApiCall { api, peer }: ApiCall, q: LostQuery) -> ApiResu
             let detail =
                 format!("{table}/{}, {} rows from {first} to {last}", file.path(), file.rows);
             audit(&api, &peer, scope, MARK_LOST, detail).await?;
-            replica.copier.pending_losses.add(&table, file.clone());
+            replica.cold.pending_losses.add(&table, file.clone());
             tracing::warn!(%scope, table, file = file.path(), rows = file.rows, by = %peer.id, "given up");
             (table, file)
         }
@@ -193,7 +193,7 @@ fn describe_tables(
     let shown = |(table, seen): (String, Inventory)| ColdTable {
         scope: scope.clone(),
         region: api.region.clone(),
-        folder: replica.copier.folder.table_address(&table),
+        folder: replica.cold.folder.table_address(&table),
         copying: replica.copier.progress.pending(&table).files,
         copying_bytes: replica.copier.progress.pending(&table).bytes,
         table,

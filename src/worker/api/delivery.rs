@@ -41,7 +41,8 @@ pub(super) fn deliver(
     let charge = length.map(|bytes| budget.charge(bytes)).transpose()?;
     let (mut head, body) = response.into_parts();
     head.headers.extend(length.map(|it| (header::CONTENT_LENGTH, it.into())));
-    let has_events = head.headers.get(header::CONTENT_TYPE).is_some_and(|it| it == "text/event-stream");
+    let has_events =
+        head.headers.get(header::CONTENT_TYPE).is_some_and(|it| it == "text/event-stream");
     let (to, mut from) = mpsc::channel(if has_events { 1 } else { PIECES_AHEAD });
     let task = async move {
         let frames_per_piece = if has_events { EVENTS_PER_PIECE } else { 1 };

@@ -1,9 +1,9 @@
 //! The request extractors that the handlers share.
 
 use super::{ApiResult, ErrorResponse, WorkerApi, problem};
+use crate::query::budget::{ReadBudget, ReadSize};
 use axum::extract::rejection::ExtensionRejection;
 use axum::extract::{ConnectInfo, FromRequestParts, Query};
-use crate::query::budget::{ReadBudget, ReadSize};
 use axum::http::Method;
 use axum::http::request::Parts;
 use cryptorun_platform::net::Peer;

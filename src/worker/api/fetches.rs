@@ -7,7 +7,7 @@ use crate::ingest::model::{Source, Symbol, VenueId};
 use crate::tiers::cold::fetch::{FetchScope, lookback_record, note_of, stopped_state};
 use axum::Json;
 use bytes::Bytes;
-use cryptorun_archive::delta::version::ImportNote;
+use cryptorun_archive::delta::note::ImportNote;
 use cryptorun_archive::fetch::{FetchKind, FetchPlan, FetchRequest, FetchState, FetchStatus};
 use cryptorun_archive::import::batch::format_import_id;
 use cryptorun_archive::imports::{ImportKind, ImportPhase};
@@ -134,7 +134,7 @@ pub(super) fn held_scope(api: &WorkerApi, scope: &str) -> ApiResult<FetchScope> 
     Ok(FetchScope {
         sink: handle.sink.clone(),
         session: Arc::clone(&api.session),
-        copier: Arc::clone(&replica.copier),
+        cold: Arc::clone(&replica.cold),
         ledger: Arc::clone(api.hot.ledger()),
         sources: handle.sources.clone(),
     })

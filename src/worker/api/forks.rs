@@ -42,7 +42,7 @@ pub(super) async fn reconciliation(
             minutes = reconcile::plan_minute_merges(candles, &cut_off, |_| None).await?;
         }
         ScopeData::Tables(replica) => {
-            let known = replica.copier.versions.run_query(|store| {
+            let known = replica.cold.versions.run_query(|store| {
                 Ok(store.ids(TRADES)?.into_iter().chain(store.ids(EXTERNAL)?).collect())
             });
             let taken = writer::preview_fork_merge(&known.await?, &found.records);

@@ -12,7 +12,7 @@ use crate::tiers::cold::versions::ImportRecord;
 use crate::tiers::handle::ScopeHandle;
 use axum::Json;
 use bytes::Bytes;
-use cryptorun_archive::delta::version::ImportNote;
+use cryptorun_archive::delta::note::ImportNote;
 use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::import::batch::{self, FUTURE_TOLERANCE_US, Group};
 use cryptorun_archive::import::candle_batch;
@@ -124,7 +124,7 @@ pub(super) async fn import(
         checked.map(|()| groups)
     };
     let groups =
-        replica.copier.versions.run_blocking(decode).await.ok_or(BatchImportError::NotWriter)??;
+        replica.cold.versions.run_blocking(decode).await.ok_or(BatchImportError::NotWriter)??;
     let sources = groups.iter().map(Group::source).collect();
     let (groups, left_out) = compare_with_stored(&call, handle, groups, q.skip_conflicts).await?;
     let recent_us = (api.session.cluster_time().0 * 1000).saturating_sub(RESERVED_FOR_LIVE_FEED_US);
@@ -151,7 +151,7 @@ pub(super) async fn import_candles(
     let (Params(q), api) = (query?, &call.api);
     let (handle, replica) = writable_tables(api, &q.scope)?;
     let note = batch_note(api, &call.peer, &q, ImportKind::Candles)?;
-    let decoded = replica.copier.versions.run_blocking(move || candle_batch::decode(&body)).await;
+    let decoded = replica.cold.versions.run_blocking(move || candle_batch::decode(&body)).await;
     let groups = decoded.ok_or(BatchImportError::NotWriter)?.map_err(|reason| {
         problem(400, "malformed", format!("the body is not a batch of candles: {reason}"))
     })?;
@@ -180,9 +180,7 @@ pub(super) async fn finish(
 ) -> ApiResult<Json<ImportProgress>> {
     let (handle, replica) = writable_tables(&api, &q.scope)?;
     let record = match q.id.map(checked_id).transpose()? {
-        Some(id) => {
-            replica.copier.versions.run_query(move |store| store.import_record(&id)).await?
-        }
+        Some(id) => replica.cold.versions.run_query(move |store| store.import_record(&id)).await?,
         None => None,
     };
     if let Some(ImportRecord { status, phase: Some(ImportPhase::Open), .. }) = record
@@ -191,11 +189,12 @@ pub(super) async fn finish(
     {
         let phase = Some(if q.stopped { ImportPhase::Stopped } else { ImportPhase::Finished });
         let (id, by, kind) = (status.id, peer.id.id.clone(), Some(status.kind));
-        let end = ImportJob::Note(ImportNote { id, by, kind, phase, ..ImportNote::default() });
-        replica.copier.submit(&handle.sink, &api.session, end, async || Ok(())).await?;
+        let end =
+            ImportJob::Note(ImportNote { id, by, kind, phase, ..ImportNote::default() }.into());
+        replica.cold.submit(&handle.sink, &api.session, end, async || Ok(())).await?;
     }
     let (job, no_audit) = (ImportJob::Rebuild, async || Ok(()));
-    let reply = replica.copier.submit(&handle.sink, &api.session, job, no_audit).await?;
+    let reply = replica.cold.submit(&handle.sink, &api.session, job, no_audit).await?;
     Ok(Json(ImportProgress { done: !reply.has_more }))
 }
 
@@ -224,7 +223,7 @@ async fn revert_step(
 ) -> ApiResult<Json<ImportProgress>> {
     let ((handle, replica), id) =
         (writable_tables(&api, &q.scope)?, checked_id(q.id.unwrap_or_default())?);
-    let imports = replica.copier.versions.run_query(|store| store.imports()).await?;
+    let imports = replica.cold.versions.run_query(|store| store.imports()).await?;
     let import = imports.into_iter().find(|it| it.id == id);
     let import = import.ok_or_else(|| BatchImportError::UnknownImport(id.clone()))?;
     if import.state == REVERTED {
@@ -241,7 +240,7 @@ async fn revert_step(
     let record = async || audit(&api, &peer, handle.sink.scope(), action, detail).await;
     let note = ImportNote { id, by: peer.id.id.clone(), reverts: true, ..ImportNote::default() };
     let reply =
-        replica.copier.submit(&handle.sink, &api.session, ImportJob::Revert(note), record).await?;
+        replica.cold.submit(&handle.sink, &api.session, ImportJob::Revert(note), record).await?;
     Ok(Json(ImportProgress { done: !reply.has_more }))
 }
 
@@ -251,12 +250,12 @@ pub(super) async fn list(
 ) -> ApiResult<Json<Vec<ImportStatus>>> {
     api.scope_for_rows(&peer, Some(&q.scope), None)?;
     let (_, replica) = tables_of(&api, &q.scope)?;
-    let mut imports = replica.copier.versions.run_query(|store| store.imports()).await?;
+    let mut imports = replica.cold.versions.run_query(|store| store.imports()).await?;
     imports.retain(|it| q.id.as_ref().is_none_or(|id| id.eq_ignore_ascii_case(&it.id)));
     let now = api.session.cluster_time();
     for import in imports.iter_mut().filter(|it| it.state == RUNNING && !it.kind.is_run_by_holder())
     {
-        let last = import.updated.max(replica.copier.imports.last_job_at(&import.id));
+        let last = import.updated.max(replica.cold.imports.last_job_at(&import.id));
         if last.is_none_or(|at| at + CLIENT_SILENCE_MAX < now) {
             import.state = UNFINISHED.to_owned();
         }
@@ -342,7 +341,7 @@ async fn submit_batch(
     let detail = audit_detail(api, scope, id, &content);
     let record = async || audit(api, peer, scope, IMPORT, detail).await;
     let order = BatchOrder { import: id, number: q.batch, after: q.after };
-    let submitted = replica.copier.submit_in_order(&handle.sink, &api.session, job, order, record);
+    let submitted = replica.cold.submit_in_order(&handle.sink, &api.session, job, order, record);
     let mut rows = submitted.await?.rows;
     for (source, conflicting) in left_out {
         match rows.iter_mut().find(|it| it.source == source) {

@@ -5,7 +5,6 @@
 
 use super::delivery::deliver;
 use super::errors::WorkerFault;
-use cryptorun_platform::listener::Disconnect;
 use super::{
     ErrorResponse, WorkerApi, breaks, cold, data, feeds, fetches, forks, hot, imports, liquidity,
     problem, reads, stream, warm,
@@ -21,6 +20,7 @@ use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::model::scope::Tier::{self, Cold, Hot, Warm};
 use cryptorun_core::model::users::Role::{self, Admin, Operator, Reader};
 use cryptorun_platform::identity::IdentityClass;
+use cryptorun_platform::listener::Disconnect;
 use cryptorun_platform::net::Peer;
 use std::time::Duration;
 use tokio_util::task::AbortOnDropHandle;
@@ -132,11 +132,10 @@ async fn guard(
         let response = AbortOnDropHandle::new(runtime.spawn(next.run(request))).await;
         response.unwrap_or_else(|error| problem(500, "outcome_unknown", error).into_response())
     };
-    let response =
-        tokio::time::timeout(REQUEST_TIMEOUT, handled).await.unwrap_or_else(|_| {
-            let text = format!("no answer within {} s", REQUEST_TIMEOUT.as_secs());
-            problem(503, "too_slow", text).into_response()
-        });
+    let response = tokio::time::timeout(REQUEST_TIMEOUT, handled).await.unwrap_or_else(|_| {
+        let text = format!("no answer within {} s", REQUEST_TIMEOUT.as_secs());
+        problem(503, "too_slow", text).into_response()
+    });
     let fault = response.extensions().get::<WorkerFault>();
     if reads_rows && (fault.is_some() || response.status().is_success()) {
         api.read_health.record(api.platform.clock.boot(), fault.map_or(Ok(()), |it| Err(&it.0)));

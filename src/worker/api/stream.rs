@@ -82,7 +82,8 @@ impl Subscription {
             let mut events = match self.next_offset.and_then(in_memory) {
                 Some((mut trades, next)) => {
                     self.next_offset = Some(next);
-                    self.reserved = Some(self.api.budget.wait_for_memory(trades.len() as u64).await.ok()?);
+                    self.reserved =
+                        Some(self.api.budget.wait_for_memory(trades.len() as u64).await.ok()?);
                     trades.retain(|received| !self.replayed_ids.remove(received.trade.id));
                     trades.into_iter().map(|received| self.trade_event(received)).collect()
                 }
@@ -102,7 +103,8 @@ impl Subscription {
     }
 
     async fn replay(&mut self) -> Option<Vec<Event>> {
-        self.reserved = Some(self.api.budget.wait_for_memory(REPLAY_PAGE_TRADES as u64).await.ok()?);
+        self.reserved =
+            Some(self.api.budget.wait_for_memory(REPLAY_PAGE_TRADES as u64).await.ok()?);
         let end = self.api.hot.offset_after(&self.source, None);
         let after = self.last_trade_id.unwrap_or(0);
         // After an error the stream ends, and the client resumes it, if need be in another region.

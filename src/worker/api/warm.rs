@@ -69,12 +69,13 @@ pub(super) async fn candles(
     }
     let limit = q.limit.unwrap_or(DEFAULT_ROW_LIMIT).min(ROWS_MAX);
     let is_local = api.access.region_of(&peer) == api.region.as_str();
-    let ServedMinutes { rows, previous, withheld_us, position, proven_to, other_sources } =
-        {
-            let (worker, candles, source) = (api.worker.clone(), candles.clone(), source.clone());
-            let read = async move { Ok(minutes::latest(&worker, &candles, &source, from..to, limit, is_local).await) };
-            api.budget.in_turn(read).await??
+    let ServedMinutes { rows, previous, withheld_us, position, proven_to, other_sources } = {
+        let (worker, candles, source) = (api.worker.clone(), candles.clone(), source.clone());
+        let read = async move {
+            Ok(minutes::latest(&worker, &candles, &source, from..to, limit, is_local).await)
         };
+        api.budget.in_turn(read).await??
+    };
     if !other_sources.is_empty() {
         return Err(unknown_symbol_error(&source.symbol, &other_sources));
     }
@@ -151,7 +152,8 @@ pub(super) async fn digest(
 ) -> ApiResult<Json<WarmDigest>> {
     let handle = api.scope_for_metadata(&peer, &q)?;
     let candles = handle.candles()?.clone();
-    let digest = api.budget.for_size(ReadSize::Large).in_turn(async move { Ok(candles.digest().await) });
+    let digest =
+        api.budget.for_size(ReadSize::Large).in_turn(async move { Ok(candles.digest().await) });
     let CandleDigest { position, hash: digest, rows } = digest.await??;
     let (scope, region) = (handle.sink.scope().clone(), api.region.clone());
     Ok(Json(WarmDigest { scope, region, position, digest, rows }))

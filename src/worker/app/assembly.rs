@@ -20,7 +20,6 @@ use crate::replication::access::{self, Access};
 use crate::replication::peers::{Regions, SetAddress};
 use crate::replication::protocol::{COMPARE_ROWS, COVERAGE, TRADES, VENUE_FACTS};
 use crate::replication::server::DataService;
-use crate::scope::job::{Job, job};
 use crate::scope::roster::file::ROSTER_FILE;
 use crate::scope::roster::identity::{TlsIdentity, WorkerIdentity};
 use crate::scope::roster::{self, RosterGuard};
@@ -29,8 +28,10 @@ use crate::scope::validation::{CheckResults, RowComparisons, ValidationSchedule}
 use crate::storage::event_log::{self, EventLog, EventLogSettings};
 use crate::storage::fenced_log::fence::Sink;
 use crate::storage::removed_scopes;
+use crate::supervisor::{Job, Supervisor, job};
 use crate::tiers::cold::candle_archive::ArchivedCandles;
-use crate::tiers::cold::transfer::{FILES_STREAM_KIND, FileServer};
+use crate::tiers::cold::copier::FileServer;
+use crate::tiers::cold::transfer::FILES_STREAM_KIND;
 use crate::tiers::context::{AssembledScope, TierContext, TierSettings};
 use crate::tiers::coverage::log_scrubber::EventLogScrubber;
 use crate::tiers::coverage::{CoverageConfig, CoverageTracker, CoveredScope};
@@ -123,8 +124,9 @@ impl Worker {
         } = environment;
         let (region, clock) = (&settings.region, &platform.clock);
         let disk_space = SpaceWatch::new(Arc::clone(clock));
-        let platform =
-            &Platform { disk: disk_space.watch(Arc::clone(&platform.disk)), ..platform.clone() };
+        let supervisor = Supervisor::new(Arc::clone(&platform.spawn), settings.data.display());
+        let disk = disk_space.watch(Arc::clone(&platform.disk));
+        let platform = &Platform { disk, spawn: supervisor.clone(), ..platform.clone() };
         let log = open_log(settings, platform, &stores)?;
         let mut opened: BTreeMap<ScopeId, (Sink, TierStore)> = BTreeMap::new();
         for scope in settings.scopes.keys() {
@@ -210,6 +212,9 @@ impl Worker {
                 status: watch::Sender::default(),
                 results: CheckResults::new(id.clone(), region.clone(), metrics.clone()),
             };
+            [&supervisor.health, log.tasks(), sink.tasks()]
+                .iter()
+                .for_each(|it| context.results.supervise(it));
             scopes.add(context, store, &opened, settings.scrub_every)?;
         }
         scopes.check_event_log(settings, platform, &log, &hot);
@@ -218,6 +223,7 @@ impl Worker {
         let coverage = CoverageTracker::new(CoverageConfig {
             region: region.clone(),
             worker: id,
+            tasks: supervisor.health.clone(),
             platform: platform.clone(),
             session: Arc::clone(&session),
             regions: Arc::clone(&regions),
@@ -231,6 +237,7 @@ impl Worker {
         let shared = WorkerState {
             region: region.clone(),
             platform: platform.clone(),
+            supervisor,
             session,
             client,
             roster,

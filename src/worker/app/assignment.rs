@@ -106,11 +106,9 @@ impl AssignmentFollower {
             // Apply first: a full disk must not keep this region on other pairs than the rest.
             let next_stage_in = self.apply();
             if !is_saved {
-                let saved = save_json(&self.worker.platform, ASSIGNMENT_FILE, &self.known).await;
-                is_saved = saved.is_ok();
-                if let Err(error) = saved {
-                    tracing::error!(%error, file = ASSIGNMENT_FILE, "cannot save the assignment; retrying");
-                }
+                let WorkerState { platform, supervisor, .. } = &self.worker;
+                is_saved =
+                    save_json(platform, &supervisor.health, ASSIGNMENT_FILE, &self.known).await;
             }
             self.reload_after.send_replace(self.reload_delay().filter(|_| is_saved));
             let retry = (!is_saved).then_some(RETRY_AFTER);

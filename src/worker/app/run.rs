@@ -16,7 +16,7 @@ use crate::tiers::venues::NetworkVenues;
 use cryptorun_client::session::control::{Caller, HttpsControl};
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
-use cryptorun_platform::disk::DiskLock;
+use cryptorun_platform::disk::{DiskLock, private};
 use cryptorun_platform::framed::{self, FramedPeers, serve_framed};
 use cryptorun_platform::https::HttpsClient;
 use cryptorun_platform::identity::IdentityClass;
@@ -129,13 +129,15 @@ pub async fn run(
     let workers = tls.server(Expect::workers(&id.cluster), Protocol::Framed);
     // Readers get threads of their own, so that they cannot delay ingestion or the renewal of leases.
     let readers = ThreadPool::new("api", (cores() / 2).clamp(1, API_THREADS_MAX));
-    let readers = readers.map_err(|error| WorkerError::failed("starting the API's threads", &error))?;
-    let api_limits = ListenerLimits { connections: 4_096, connections_per_identity: 1_536, ..limits };
+    let readers =
+        readers.map_err(|error| WorkerError::failed("starting the API's threads", &error))?;
+    let api_limits =
+        ListenerLimits { connections: 4_096, connections_per_identity: 1_536, ..limits };
     let api_port = readers.run(MtlsListener::bind(settings.listen.api, anyone, api_limits)).await?;
     let data_port = MtlsListener::bind(settings.listen.data, workers, limits).await?;
     let health_port = PlainListener::bind(settings.listen.health, limits).await?;
 
-    let (spawn, ports) = (&platform.spawn, CancellationToken::new());
+    let (spawn, ports) = (Arc::clone(&worker.shared.supervisor), CancellationToken::new());
     let mut routes = WorkerApi::new(worker.shared.clone(), Arc::clone(&tls));
     (routes.stopped, routes.worker_runtime) = (ports.clone(), Some(Handle::current()));
     routes.keep_factors_ready(ports.clone());
@@ -155,10 +157,12 @@ pub async fn run(
     let service = Arc::new(worker.data_service().with_shutdown(ports.clone()));
     let listeners = [
         spawn.spawn("data", Box::pin(serve_framed(data_port, service, ports.clone()))),
-        readers.spawn(
-            "api",
-            Box::pin(api::serve(api_port, api::api_routes(routes.clone()), ports.clone())),
-        ),
+        readers.within(|| {
+            spawn.spawn(
+                "api",
+                Box::pin(api::serve(api_port, api::api_routes(routes.clone()), ports.clone())),
+            )
+        }),
         spawn.spawn(
             "health",
             Box::pin(api::serve(health_port, api::health_routes(routes), ports.clone())),
@@ -251,6 +255,7 @@ fn environment(
 /// Creates the data folder if necessary, and locks it.
 fn lock_data_folder(platform: &Platform, path: &Path) -> Result<Box<dyn DiskLock>, WorkerError> {
     let failed = |source| WorkerError::Data { path: path.to_owned(), source };
+    private::ensure_own_folder(path, "lock").map_err(failed)?;
     platform.disk.create_dir_all(Path::new("")).map_err(failed)?;
     platform.disk.lock(Path::new("lock")).map_err(|source| match source.kind() {
         io::ErrorKind::WouldBlock => WorkerError::InUse { path: path.to_owned() },

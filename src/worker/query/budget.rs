@@ -8,8 +8,8 @@ mod fair_pool;
 
 use super::QueryError;
 use super::limit::CHUNK_ROWS;
-pub use fair_pool::Grant;
 use cryptorun_platform::spawn::Spawn;
+pub use fair_pool::Grant;
 use fair_pool::{FairPool, Share};
 use std::sync::Arc;
 use std::time::Duration;

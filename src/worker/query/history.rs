@@ -4,7 +4,7 @@ use super::QueryError;
 use super::cache::{self, ExternalCovers, FileCache};
 use super::import_doubts::VenueComparisons;
 use crate::storage::fenced_log::proofs::Proofs;
-use crate::tiers::cold::copier::Copier;
+use crate::tiers::cold::scope::ColdScope;
 use crate::tiers::cold::versions::SourceChanges;
 use crate::tiers::cold::versions::{
     BreakDecisions, IMPORTED_MINUTES, IdsBySource, VersionEntry, VersionStore,
@@ -27,7 +27,7 @@ use std::sync::Arc;
 
 #[derive(Clone)]
 pub struct TableSnapshot {
-    copier: Arc<Copier>,
+    cold: Arc<ColdScope>,
     cache: Arc<FileCache>,
     /// Shared by the snapshots of the latest versions.
     pub(super) comparisons: Arc<VenueComparisons>,
@@ -65,13 +65,13 @@ impl TableSnapshot {
     /// Opens a snapshot of the latest table versions that the log records up to `replicated_seq` contain. If `at` is
     /// given, uses the last versions before that time instead.
     pub(crate) fn open(
-        copier: Arc<Copier>,
+        cold: Arc<ColdScope>,
         cache: Arc<FileCache>,
         replicated_seq: u64,
         at: Option<WallTime>,
     ) -> Result<Self, QueryError> {
-        copier.ensure_allowed().map_err(FileError::from)?;
-        copier.versions.run_query_blocking(|store| {
+        cold.ensure_allowed().map_err(FileError::from)?;
+        cold.versions.run_query_blocking(|store| {
             let mut versions = BTreeMap::new();
             for table in [TRADES, CANDLES, INTERVALS, EXTERNAL, liquidity::TABLE] {
                 let Some(mut last) = store.last_up_to_seq(table, replicated_seq)? else { continue };
@@ -121,13 +121,13 @@ impl TableSnapshot {
             Ok(Self {
                 is_hidden: replicated_seq == 0 && !store.tables()?.is_empty(),
                 comparisons: if at.is_none() {
-                    cache.comparisons(&copier.scope)
+                    cache.comparisons(&cold.id)
                 } else {
                     Arc::default()
                 },
-                external: cache.covers(&copier.scope, spans),
+                external: cache.covers(&cold.id, spans),
                 break_decisions: store.break_decisions()?,
-                copier: Arc::clone(&copier),
+                cold: Arc::clone(&cold),
                 cache,
                 versions,
                 ids: Arc::new(ids),
@@ -147,7 +147,7 @@ impl TableSnapshot {
 
     /// Returns, by source, when an import, a fetch or a revert last changed its rows.
     pub fn import_changes(&self) -> Result<Arc<BTreeMap<String, SourceChanges>>, QueryError> {
-        Ok(self.copier.versions.run_query_blocking(|store| store.import_changes())?)
+        Ok(self.cold.versions.run_query_blocking(|store| store.import_changes())?)
     }
 
     /// Returns the retention cutoff: no data from this time on has expired.
@@ -180,7 +180,7 @@ impl TableSnapshot {
         let mut parts = Vec::new();
         for file in self.files(EXTERNAL, selection)? {
             let read = |it: &Selection| {
-                external::read(self.copier.folder.open_file(EXTERNAL, &file)?, interval, it)
+                external::read(self.cold.folder.open_file(EXTERNAL, &file)?, interval, it)
             };
             parts.push(self.cache.read(&file, interval, selection, read)?);
         }
@@ -196,7 +196,7 @@ impl TableSnapshot {
     pub fn liquidity(&self, selection: &Selection) -> Result<Vec<(String, Liquidity)>, QueryError> {
         let mut samples = Vec::new();
         for file in self.files(liquidity::TABLE, selection)? {
-            let file = self.copier.folder.open_file(liquidity::TABLE, &file)?;
+            let file = self.cold.folder.open_file(liquidity::TABLE, &file)?;
             samples.extend(liquidity::read(file, selection)?);
         }
         Ok(samples)
@@ -220,13 +220,13 @@ impl TableSnapshot {
         let Some((_, at)) = self.versions.get(table).filter(|_| !times.is_empty()) else {
             return Ok(Vec::new());
         };
-        let versions = &self.copier.versions;
+        let versions = &self.cold.versions;
         let files = versions.run_query_blocking(|store| store.files_during(table, *at, times))?;
         Ok(files.into_iter().filter(|file| selection.may_be_in_file(file)).collect())
     }
 
     fn scan(&self, table: &str, file: &DataFile) -> Result<Scanner<InputFile>, FileError> {
-        Scanner::open(self.copier.folder.open_file(table, file)?)
+        Scanner::open(self.cold.folder.open_file(table, file)?)
     }
 }
 
@@ -235,7 +235,8 @@ impl TradeBatches {
     pub fn estimate_rows(&self) -> u64 {
         let times = &self.selection.times;
         let rows = |file: &DataFile| {
-            let selected = times.end.min(file.last_us + 1).saturating_sub(times.start.max(file.first_us));
+            let selected =
+                times.end.min(file.last_us + 1).saturating_sub(times.start.max(file.first_us));
             file.rows.div_ceil((file.last_us + 1 - file.first_us) / selected.max(1))
         };
         self.files.as_slice().iter().map(rows).sum()

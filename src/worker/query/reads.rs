@@ -11,10 +11,9 @@ use crate::query::history::TableSnapshot;
 use crate::query::limit::breaks_during;
 use crate::query::timelines::{self, QualitySummary};
 use crate::tiers::cold::last_replicated_seq;
-use crate::tiers::cold::writer::to_table_trade;
+use crate::tiers::cold::to_table_trade;
 use crate::tiers::handle::{ScopeData, ScopeHandle};
 use crate::tiers::hot::StreamView;
-use futures_util::future::BoxFuture;
 use cryptorun_archive::RecordBatch;
 use cryptorun_archive::breaks::PriceBreak;
 use cryptorun_archive::export::{ExportRow, to_batch};
@@ -24,6 +23,7 @@ use cryptorun_archive::responses::DataOrigin;
 use cryptorun_archive::tables::trades::TableTrade;
 use cryptorun_core::types::quality::UnprovenReason;
 use cryptorun_core::types::time::WallTime;
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -68,9 +68,10 @@ impl WorkerState {
         let Some(ScopeHandle { sink, rows: ScopeData::Tables(replica), .. }) = &scopes.cold else {
             return Ok(None);
         };
-        let (copier, cache) = (Arc::clone(&replica.copier), Arc::clone(&self.file_cache));
+        let (cold, cache) = (Arc::clone(&replica.cold), Arc::clone(&self.file_cache));
         let replicated_seq = last_replicated_seq(sink, &self.session);
-        self.budget.run(move || TableSnapshot::open(copier, cache, replicated_seq, at))
+        self.budget
+            .run(move || TableSnapshot::open(cold, cache, replicated_seq, at))
             .await
             .map(Some)
     }
@@ -91,9 +92,8 @@ impl WorkerState {
         let (hot, tables, selection) = (Arc::clone(&self.hot), history.clone(), selection.clone());
         let (now, with_fork) = (at.unwrap_or(self.session.reader_time()), scopes.with_fork);
         let reader = self
-            .budget.run(move || {
-                CandleReader::open(&hot, warm, with_fork, tables, &selection, now)
-            })
+            .budget
+            .run(move || CandleReader::open(&hot, warm, with_fork, tables, &selection, now))
             .await?;
         Ok((reader, history))
     }
@@ -107,10 +107,9 @@ impl WorkerState {
     ) -> Result<Vec<PriceBreak>, QueryError> {
         let (reader, _) = self.candle_reader(scopes, &selection, at).await?;
         let sources = scopes.main.sources.snapshot();
-        self.budget.run(move || {
-            breaks_during(&reader, &Memberships::new(&sources), &selection)
-        })
-        .await
+        self.budget
+            .run(move || breaks_during(&reader, &Memberships::new(&sources), &selection))
+            .await
     }
 
     /// Returns the quality of the selected trades in the tables and, if `with_log` is set, in the event log.
@@ -226,7 +225,8 @@ impl WorkerState {
     ) -> Result<StreamView, QueryError> {
         let (hot, source) = (Arc::clone(&self.hot), source.clone());
         let is_in_memory = hot.offset_after(&source, Some(after)).is_some();
-        let budget = if is_in_memory { &self.budget } else { &self.budget.for_size(ReadSize::Large) };
+        let budget =
+            if is_in_memory { &self.budget } else { &self.budget.for_size(ReadSize::Large) };
         budget.in_turn(async move { Ok(hot.read_with_evicted(&source, after, limit).await?) }).await
     }
 
@@ -235,7 +235,10 @@ impl WorkerState {
         &self,
         next: impl FnMut() -> Result<Option<RecordBatch>, QueryError> + Send + 'static,
     ) -> Batches {
-        fn start<F>(budget: &ReadBudget, mut next: F) -> BoxFuture<'static, Result<Option<(RecordBatch, F)>, QueryError>>
+        fn start<F>(
+            budget: &ReadBudget,
+            mut next: F,
+        ) -> BoxFuture<'static, Result<Option<(RecordBatch, F)>, QueryError>>
         where
             F: FnMut() -> Result<Option<RecordBatch>, QueryError> + Send + 'static,
         {

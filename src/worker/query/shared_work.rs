@@ -19,7 +19,11 @@ impl<K, V, const KEPT: usize> Default for SharedWork<K, V, KEPT> {
 
 impl<K: PartialEq, V: Send + Sync + 'static, const KEPT: usize> SharedWork<K, V, KEPT> {
     /// Returns a key's value, and calls `compute` only if no other reader has. A failure is not kept.
-    pub async fn get<F>(&self, key: K, compute: impl FnOnce() -> F) -> Result<Arc<V>, Arc<QueryError>>
+    pub async fn get<F>(
+        &self,
+        key: K,
+        compute: impl FnOnce() -> F,
+    ) -> Result<Arc<V>, Arc<QueryError>>
     where
         F: Future<Output = Result<V, QueryError>> + Send + 'static,
     {

@@ -9,6 +9,7 @@ use crate::replication::outlets::Outlet;
 use crate::replication::peers::Regions;
 use crate::scope::roster::RosterGuard;
 use crate::storage::event_log::EventLog;
+use crate::supervisor::Supervisor;
 use crate::tiers::coverage::CoverageTracker;
 use crate::tiers::handle::{ScopeData, ScopeHandle};
 use crate::tiers::hot::HotTier;
@@ -26,7 +27,9 @@ use std::sync::Arc;
 #[derive(Clone)]
 pub struct WorkerState {
     pub region: RegionName,
+    /// Its `spawn` is the supervisor.
     pub platform: Platform,
+    pub supervisor: Arc<Supervisor>,
     pub session: Arc<SessionState>,
     pub client: Arc<SessionClient>,
     pub roster: Arc<RosterGuard>,
@@ -63,7 +66,7 @@ impl WorkerState {
     pub fn close_tables(&self) {
         for handle in self.handles.values() {
             if let ScopeData::Tables(replica) = &handle.rows {
-                replica.copier.folder.close();
+                replica.cold.folder.close();
             }
         }
     }

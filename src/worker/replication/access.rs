@@ -12,6 +12,7 @@
 //!    if the roster lists the key in that region.
 
 use crate::storage::save_json;
+use crate::supervisor::TaskHealth;
 use cryptorun_client::session::state::{KnownPeople, SessionState};
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::model::tls_key::{NO_REGION, TlsKey};
@@ -200,6 +201,7 @@ pub fn load_user_table(disk: &dyn Disk) -> io::Result<Option<KnownPeople>> {
 #[boxed]
 pub async fn persist_user_table(
     platform: Platform,
+    tasks: TaskHealth,
     session: Arc<SessionState>,
     stop: CancellationToken,
 ) {
@@ -207,8 +209,7 @@ pub async fn persist_user_table(
     updates.mark_changed(); // A table may have arrived before this task started.
     while let Some(Ok(())) = stop.run_until_cancelled(updates.changed()).await {
         let Some(people) = updates.borrow_and_update().clone() else { continue };
-        if let Err(error) = save_json(&platform, USER_TABLE_FILE, &*people).await {
-            tracing::warn!(%error, file = USER_TABLE_FILE, "cannot save the user table; retrying");
+        if !save_json(&platform, &tasks, USER_TABLE_FILE, &*people).await {
             updates.mark_changed();
             stop.run_until_cancelled(tokio::time::sleep(SAVE_RETRY_INTERVAL)).await;
         }

@@ -10,6 +10,7 @@ use crate::storage::fenced_log::fence::{Sink, SinkError};
 use crate::storage::fenced_log::store::{ExaminedTo, StepResult, StoreFault};
 use crate::storage::findings::StoredPart;
 use crate::storage::scrub_pace::{LOCAL_SCRUB_EVERY, ScrubPass};
+use crate::supervisor::BackgroundTask;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::Platform;
 use cryptorun_platform::backoff::exponential_delay;
@@ -61,13 +62,17 @@ impl Scrubber {
         let (mut due, mut was_rejecting) = (pass.due(), false);
         loop {
             if is_damaged() || is_rejecting() && !was_rejecting {
-                self.log_failure(self.sink.scrub_log().await.map_err(Into::into));
+                self.sink.tasks().record(BackgroundTask::StoreScrub, self.sink.scrub_log().await);
                 self.log_failure(self.scrub_store().await);
             } else if Instant::now() >= due {
                 self.scrub_step(&mut pass).await;
-                due = match pass.position() {
-                    Some(_) => pass.due(),
-                    None => {
+                due = match (
+                    self.sink.tasks().retry_delay(BackgroundTask::StoreScrub),
+                    pass.position(),
+                ) {
+                    (Some(delay), _) => Instant::now() + delay,
+                    (None, Some(_)) => pass.due(),
+                    (None, None) => {
                         pass.due().max(Instant::now() + self.scrub_every.min(LOCAL_SCRUB_EVERY))
                     }
                 };
@@ -92,23 +97,28 @@ impl Scrubber {
     /// Checks the next range of the store. A pass begins with the log, whose size is bounded.
     async fn scrub_step(&self, pass: &mut ScrubPass<ExaminedTo>) {
         let (begun, from) = (self.platform.clock.boot(), pass.position().cloned());
-        if from.is_none() {
-            self.log_failure(self.sink.scrub_log().await.map_err(Into::into));
-        }
-        let result = self.sink.examine_range(from.unwrap_or_default()).await;
+        let step = async {
+            if from.is_none() {
+                self.sink.scrub_log().await?;
+            }
+            self.sink.examine_range(from.unwrap_or_default()).await
+        };
+        let Some(result) = self.sink.tasks().record(BackgroundTask::StoreScrub, step.await) else {
+            return;
+        };
         let (work, mut next) = (self.platform.clock.boot() - begun, None);
         match result {
-            Ok(StepResult::Reached(position)) => next = Some(position),
-            Ok(StepResult::Intact) => {}
-            Ok(StepResult::Damaged(_)) => self.log_failure(self.scrub_store().await),
-            Err(error) => self.log_failure(Err(error.into())),
+            StepResult::Reached(position) => next = Some(position),
+            StepResult::Intact => {}
+            StepResult::Damaged(_) => self.log_failure(self.scrub_store().await),
         }
         pass.advance(next, work).await;
     }
 
+    /// Logs a failed repair. The check `storage` fails until a later one succeeds.
     fn log_failure(&self, result: Result<(), FetchError>) {
         if let Err(error) = result {
-            tracing::warn!(scope = %self.sink.scope(), error = error.to_string(), "the scrub failed");
+            tracing::warn!(scope = %self.sink.scope(), error = error.to_string(), "cannot repair the copy yet");
         }
     }
 

@@ -12,6 +12,7 @@ use crate::storage::codec::{decode, encode};
 use crate::storage::fenced_log::fence::Sink;
 use crate::storage::findings::Findings;
 use crate::storage::scrub_pace::ScrubPass;
+use crate::supervisor::TaskHealth;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_client::session::state::SessionState;
@@ -88,6 +89,7 @@ struct CheckState {
     validation_progress: Option<ValidationProgress>,
     /// Checks that each fail for as long as the associated [`Findings`] list unrepaired damage.
     damage_checks: Vec<(Check, Findings)>,
+    tasks: Vec<TaskHealth>,
     enhanced_alerting: Option<EnhancedAlerting>,
     is_disk_hung: bool,
 }
@@ -134,8 +136,20 @@ impl CheckResults {
         self.state().damage_checks.push((check, findings.clone()));
     }
 
-    /// Updates the checks registered with [`CheckResults::watch`].
+    /// Makes the check `tasks` fail while one of these tasks keeps failing.
+    pub fn supervise(&self, tasks: &TaskHealth) {
+        self.state().tasks.push(tasks.clone());
+    }
+
+    /// Updates the checks registered with [`Self::watch`] and [`Self::supervise`].
     pub fn refresh(&self) {
+        let failures =
+            Vec::from_iter(self.state().tasks.iter().flat_map(TaskHealth::lasting_failures));
+        let is_working = failures.is_empty();
+        self.set(
+            Check::Tasks,
+            if is_working { CheckResult::Pass } else { CheckResult::Fail(failures.join("; ")) },
+        );
         let watched = self.state().damage_checks.clone();
         for (check, findings) in watched {
             if let Some(cause) = findings.take_unreported() {
@@ -192,7 +206,8 @@ impl CheckResults {
 
     fn has_damage(&self) -> bool {
         let is_own = |check: &Check| {
-            check.is_about_integrity() && !matches!(check, Check::Coverage | Check::EventLog)
+            check.is_about_integrity()
+                && !matches!(check, Check::Coverage | Check::EventLog | Check::Tasks)
         };
         self.state().latest.iter().any(|(check, result)| is_own(check) && result.is_failure())
     }
@@ -205,7 +220,7 @@ impl CheckResults {
 /// Returns the value of the `check` metric label under which this check's failures are counted.
 fn error_label(check: Check) -> Option<&'static str> {
     match check {
-        Check::Writable => None,
+        Check::Writable | Check::Tasks => None,
         Check::Structure | Check::Files | Check::Storage | Check::EventLog => Some("corrupt"),
         other => Some(other.as_str()),
     }

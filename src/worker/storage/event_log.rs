@@ -30,6 +30,7 @@ mod tail;
 mod tests;
 mod unconfirmed;
 
+use crate::supervisor::TaskHealth;
 use cryptorun_platform::{boxed, lock};
 use std::collections::BTreeMap;
 use std::io;
@@ -143,6 +144,7 @@ struct Inner {
     /// While segments are being deleted, the oldest one that will remain.
     deleting_below: Mutex<Option<u64>>,
     findings: Findings,
+    tasks: TaskHealth,
     /// Set if damage to the log may have destroyed trades that `coverage.json` still lists as received.
     has_lost_events: AtomicBool,
     /// Each [`PromptSyncs`] holds a reference.
@@ -191,6 +193,7 @@ impl EventLog {
         recovered.skip_deleted(log.first_segment());
         *lock(&summary) = recovered;
         let inner = Inner {
+            tasks: TaskHealth::new(disk.display_path(&settings.dir).display()),
             clock,
             disk,
             settings,

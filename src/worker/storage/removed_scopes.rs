@@ -1,6 +1,6 @@
 //! Removes the event log consumers of scopes that are no longer in `worker.yaml`, so that they do not block deletion.
 //!
-//! A scope that was removed while writing in isolation (`warm/isolated_writer.rs`) keeps its consumer, with a warning,
+//! A scope that was removed while writing in isolation (`isolated_writer.rs`) keeps its consumer, with a warning,
 //! because the data that it last served exists only in the event log.
 
 use crate::storage::event_log::EventLog;

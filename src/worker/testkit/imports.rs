@@ -1,10 +1,10 @@
 //! Sample imports, and readers of the candles that they store.
 
 use crate::ingest::test_util::source;
-use crate::tiers::cold::copier::Copier;
 use crate::tiers::cold::import::{CandleBatch, ImportBatch};
+use crate::tiers::cold::scope::ColdScope;
 use crate::tiers::cold::{EXTERNAL, to_table_scale};
-use cryptorun_archive::delta::version::ImportNote;
+use cryptorun_archive::delta::note::ImportNote;
 use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::import::batch::{Group, format_import_id};
 use cryptorun_archive::import::candle_batch::CandleGroup;
@@ -81,13 +81,13 @@ pub fn candle_batch(import: u64, groups: Vec<CandleGroup>) -> CandleBatch {
 }
 
 /// Returns a region's daily candles of one symbol, in time order.
-pub fn stored_candles(copier: &Copier, symbol: &str, times: Range<u64>) -> Vec<TableCandle> {
+pub fn stored_candles(cold: &ColdScope, symbol: &str, times: Range<u64>) -> Vec<TableCandle> {
     let selection = Selection::of_sources([&format!("kraken:{symbol}")]).during(times);
-    let files = copier.versions.run_query_blocking(|store| {
+    let files = cold.versions.run_query_blocking(|store| {
         store.files_during(EXTERNAL, WallTime(u64::MAX), &selection.times)
     });
     let read = |file| {
-        let file = copier.folder.open_file(EXTERNAL, &file).unwrap();
+        let file = cold.folder.open_file(EXTERNAL, &file).unwrap();
         external::read(file, Interval::Day, &selection).unwrap()
     };
     let mut rows: Vec<_> = files.unwrap().into_iter().flat_map(read).collect();
@@ -96,8 +96,8 @@ pub fn stored_candles(copier: &Copier, symbol: &str, times: Range<u64>) -> Vec<T
 }
 
 /// Returns the first day and the end of each of BTC/USD's spans, in days since 1970.
-pub fn stored_spans(copier: &Copier, versions: u64) -> Vec<(u64, u64)> {
-    let spans = copier.versions.run_query_blocking(|it| it.external_spans(versions)).unwrap();
+pub fn stored_spans(cold: &ColdScope, versions: u64) -> Vec<(u64, u64)> {
+    let spans = cold.versions.run_query_blocking(|it| it.external_spans(versions)).unwrap();
     let spans = spans.get("kraken:BTC/USD").into_iter().flatten();
     spans.map(|it| (it.times.start / DAY_US, it.times.end / DAY_US)).collect()
 }

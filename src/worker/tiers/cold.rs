@@ -10,7 +10,7 @@
 //! 3. Files are immutable. A missing or damaged file is fetched again from any region that has it.
 //!
 //! `writer` creates versions, `versions` stores them, `copier` fetches their files, and `replica` publishes them in the
-//! `folder` that readers open.
+//! `folder` that readers open. They share a `scope::ColdScope`.
 
 mod assemble;
 pub mod bucket;
@@ -19,6 +19,7 @@ pub mod checkpoints;
 pub mod closed;
 pub mod compaction;
 pub mod copier;
+pub mod errors;
 pub mod fetch;
 mod fetch_claims;
 pub mod folder;
@@ -29,8 +30,10 @@ pub mod progress;
 pub mod replica;
 pub mod rollup;
 pub mod samples;
+pub mod scope;
 pub mod sharing;
 pub mod storage;
+mod submit;
 #[cfg(test)]
 pub(crate) mod tests;
 mod throttle;
@@ -42,7 +45,7 @@ pub mod writer;
 pub(crate) use assemble::assemble;
 
 use crate::ingest::decimal::rescale;
-use crate::ingest::model::{Source, Symbol};
+use crate::ingest::model::{Side, Source, Symbol, Trade};
 use crate::storage::fenced_log::fence::Sink;
 use cryptorun_archive::file::SCALE;
 use cryptorun_archive::interval::Interval;
@@ -52,8 +55,14 @@ pub use cryptorun_archive::tables::intervals::TABLE as INTERVALS;
 pub use cryptorun_archive::tables::liquidity::TABLE as LIQUIDITY;
 pub use cryptorun_archive::tables::quotes::TABLE as QUOTES;
 pub use cryptorun_archive::tables::trades::{CSV_TABLE as TRADES_CSV, TABLE as TRADES};
+use cryptorun_archive::tables::trades::{TableTrade, Taker};
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::types::time::WallTime;
+
+/// Versions between checkpoints, and so the maximum number of log entries that a reader opens.
+pub const CHECKPOINT_INTERVAL: u64 = 32;
+/// Versions between the checkpoints that are retained long-term: about one a day.
+pub const RETAINED_CHECKPOINT_INTERVAL: u64 = 16 * CHECKPOINT_INTERVAL;
 
 /// All tables that the holder of a cold scope's lease may write.
 const TABLES: [&str; 7] = [TRADES, CANDLES, INTERVALS, EXTERNAL, QUOTES, LIQUIDITY, TRADES_CSV];
@@ -85,6 +94,21 @@ fn minute_of(at_us: u64) -> u64 {
 pub(crate) fn parse_source(name: &str) -> Option<Source> {
     let (venue, symbol) = name.split_once(':')?;
     Some(Source { venue: venue.parse().ok()?, symbol: Symbol::parse_exact(symbol).ok()? })
+}
+
+pub fn to_table_trade(trade: &Trade) -> TableTrade {
+    TableTrade {
+        venue: trade.source.venue.as_str().into(),
+        symbol: trade.source.symbol.clone(),
+        id: trade.id,
+        at_us: trade.at_us,
+        price: to_table_scale(trade.price.into(), trade.price_scale),
+        quantity: to_table_scale(trade.qty.into(), trade.qty_scale),
+        taker: match trade.taker {
+            Side::Buy => Taker::Buy,
+            Side::Sell => Taker::Sell,
+        },
+    }
 }
 
 /// Converts a decimal to the tables' fixed scale, truncating extra digits.

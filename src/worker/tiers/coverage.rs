@@ -22,8 +22,10 @@ use crate::scope::refill::Refill;
 use crate::scope::validation::CheckResults;
 use crate::storage::fenced_log::fence::Sink;
 use crate::storage::fenced_log::store::StoreError;
+use crate::storage::save_file;
+use crate::supervisor::TaskHealth;
 use crate::tiers::hot::HotTier;
-use crate::tiers::ledger::Ledger;
+use crate::tiers::ledger::{LEDGER_FILE, Ledger};
 use crate::tiers::sources::ScopeSources;
 use async_trait::async_trait;
 use cryptorun_client::session::state::SessionState;
@@ -86,6 +88,7 @@ pub struct CoverageConfig {
     pub region: RegionName,
     pub worker: String,
     pub platform: Platform,
+    pub tasks: TaskHealth,
     pub session: Arc<SessionState>,
     pub regions: Arc<Regions>,
     pub hot: Arc<HotTier>,
@@ -378,20 +381,16 @@ impl CoverageTracker {
     }
 
     async fn save_loop(&self) {
+        sleep(SAVE_INTERVAL).await;
         loop {
-            sleep(SAVE_INTERVAL).await;
-            self.save().await;
+            sleep(if self.save().await { SAVE_INTERVAL } else { CHECK_INTERVAL_MAX }).await;
         }
     }
 
-    async fn save(&self) {
-        let (ledger, disk) = (Arc::clone(&self.ledger), Arc::clone(&self.config.platform.disk));
-        let save = move || {
-            if let Err(error) = ledger.save(disk.as_ref()) {
-                tracing::warn!(%error, "cannot save the coverage record; retrying");
-            }
-        };
-        self.config.platform.spawn.blocking(Box::new(save)).await;
+    async fn save(&self) -> bool {
+        let (CoverageConfig { platform, tasks, .. }, ledger) =
+            (&self.config, Arc::clone(&self.ledger));
+        save_file(platform, tasks, LEDGER_FILE, move |disk| ledger.save(disk)).await
     }
 }
 

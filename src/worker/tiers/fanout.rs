@@ -10,6 +10,7 @@ use crate::ingest::feed::{FeedEvent, Via};
 use crate::ingest::model::{Source, Symbol, Trade};
 use crate::replication::access::Denied;
 use crate::storage::event_log::{Consumer, EventLogError, LoggedEvent};
+use crate::supervisor::BackgroundTask;
 use crate::tiers::hot::{self, HotTier};
 use async_trait::async_trait;
 use cryptorun_core::types::region::RegionName;
@@ -19,7 +20,6 @@ use cryptorun_fanout::{Broker, BrokerError, BrokerMessage, BrokerTarget};
 use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::metrics::Metrics;
 use serde::Serialize;
-use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -45,7 +45,7 @@ pub struct Fanout {
 }
 
 impl Fanout {
-    /// Publishes trades until `stop` is cancelled or the log cannot be read.
+    /// Publishes trades until `stop` is cancelled.
     pub async fn run(
         self,
         log: Consumer,
@@ -57,7 +57,7 @@ impl Fanout {
     }
 }
 
-/// Publishes to any broker that is declared to be in `region`, until the log cannot be read.
+/// Publishes to any broker that is declared to be in `region`.
 pub async fn publish(
     broker: &dyn Connector,
     region: &RegionName,
@@ -144,14 +144,14 @@ impl<'a> Publisher<'a> {
     }
 
     async fn run(mut self, mut log: Consumer) {
-        let error = loop {
-            if let Err(error) = self.catch_up(&mut log).await {
-                break error;
+        let tasks = log.tasks().clone();
+        loop {
+            if tasks.record(BackgroundTask::Fanout, self.catch_up(&mut log).await).is_none() {
+                self.start_lag_timer();
+                log.rewind();
+                sleep(tasks.retry_delay(BackgroundTask::Fanout).unwrap_or_default()).await;
             }
-        };
-        self.start_lag_timer();
-        let (broker, error) = (self.connector.name(), &error as &dyn Error);
-        tracing::error!(broker, error, "publishing stopped: cannot read the event log");
+        }
     }
 
     /// Waits for events, then publishes until it reaches the end of the log.
@@ -169,6 +169,7 @@ impl<'a> Publisher<'a> {
             if let Some(end) = events.last().map(|last| last.next_offset) {
                 self.deliver(&events).await;
                 log.acknowledge(end);
+                log.tasks().succeeded(BackgroundTask::Fanout);
                 events.clear();
             }
         }

@@ -64,7 +64,11 @@ impl ScopeHandle {
     /// known to be complete. One quiet or unreachable source therefore does not make the replica stale. API responses
     /// report the age of the sources that they contain.
     pub fn staleness(&self, session: &SessionState) -> Millis {
-        match self.sink.view().proofs.newest() {
+        let proven_to = match &self.rows {
+            ScopeData::Tables(replica) => replica.published_to(),
+            ScopeData::Candles(_) | ScopeData::None => self.sink.view().proofs.newest(),
+        };
+        match proven_to {
             Some(proven_to) => session.age_of(proven_to),
             None => self.record_age(session),
         }

@@ -37,7 +37,7 @@ use std::time::Duration;
 use summary::{CoverageSummary, SourceSummary};
 
 /// The ledger's file name, relative to the data directory.
-const LEDGER_FILE: &str = "coverage.json";
+pub(super) const LEDGER_FILE: &str = "coverage.json";
 /// The maximum number of trade conflicts that are kept. Every summary sent to another worker includes them, so only the
 /// newest are kept. The audit log has all of them.
 const CONFLICTS_MAX: usize = 256;

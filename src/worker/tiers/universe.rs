@@ -7,7 +7,7 @@ mod selection;
 use super::context::TierContext;
 use crate::ingest::history::TradeHistory;
 use crate::ingest::model::{Symbol, VenueId};
-use crate::scope::job::{Job, job};
+use crate::supervisor::{Job, job};
 use cryptorun_client::session::client::SessionClient;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::model::command::truncate_text;

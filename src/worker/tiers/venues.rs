@@ -9,7 +9,7 @@ use crate::ingest::overload::Overload;
 use crate::ingest::sequence::ResumePoints;
 use crate::ingest::session::{Feed, READ_EVERY};
 use crate::ingest::settings::VenueSettings;
-use crate::scope::job::Job;
+use crate::supervisor::Job;
 use cryptorun_platform::Platform;
 use cryptorun_platform::dial::{Dial, TcpDial, UrlError};
 use cryptorun_platform::spawn::{ThreadPool, cores};
@@ -89,7 +89,9 @@ impl Venues for NetworkVenues {
         let run = |stop: CancellationToken| {
             async move {
                 let feed = spawn.spawn("feed", connections.run(stop.clone()));
-                tokio::join!(feed.join(), memory.keep(stop));
+                // This job ends with the feed, so that the supervisor notices a feed that has died.
+                let ended = stop.child_token();
+                tokio::join!(feed.join().map(|_| ended.cancel()), memory.keep(ended.clone()));
             }
             .boxed()
         };

@@ -11,10 +11,11 @@ pub mod damage;
 pub mod extent;
 pub mod feeder;
 pub mod followed_symbols;
-pub mod isolated_writer;
+pub mod isolated_rows;
 pub mod reconcile;
 pub mod retention;
 pub mod store;
+pub mod union;
 pub mod validator;
 
 use crate::storage::event_log::EventLogError;

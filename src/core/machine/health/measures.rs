@@ -30,6 +30,7 @@ impl Machine {
     pub fn proven_age(&self, scope: &Scope, report: &ScopeReport, now: WallTime) -> Option<Millis> {
         let of_record = newest_data_age(self, scope, report, now)?;
         let has_proofs = matches!(scope.id.tier, Tier::Warm | Tier::Cold) && report.watermark.0 > 0;
-        if has_proofs { report.watermark.age_at(now) } else { Some(of_record) }
+        let proven_to = report.published_to.unwrap_or(report.watermark);
+        if has_proofs { proven_to.age_at(now) } else { Some(of_record) }
     }
 }

@@ -3,11 +3,11 @@
 use super::{ApiCall, ApiResult, Params, parameters};
 use crate::query::factors::Memberships;
 use crate::query::factors::breaks::BreakFinder;
+use crate::query::limit::{RowLimit, estimate_rows};
 use axum::Json;
 use cryptorun_archive::breaks::PriceBreak;
-use cryptorun_core::types::time::Millis;
-use crate::query::limit::{RowLimit, estimate_rows};
 use cryptorun_archive::interval::Interval;
+use cryptorun_core::types::time::Millis;
 use serde::Deserialize;
 
 /// The default reach of a listing, which includes every break that affects the latest factors.
@@ -35,7 +35,10 @@ pub(in crate::api) async fn breaks(
     let selection = selection.during(since.0.saturating_mul(1000)..u64::MAX);
     let (reader, history) = api.candle_reader(&scopes, &selection, None).await?;
     api.ensure_stored(&scopes, &selection, &reader.live_sources, history.as_ref())?;
-    api.worker.budget.admit(estimate_rows(&reader, Interval::Day, &selection, RowLimit::All)).await?;
+    api.worker
+        .budget
+        .admit(estimate_rows(&reader, Interval::Day, &selection, RowLimit::All))
+        .await?;
     let sources = scopes.main.sources.snapshot();
     let list = move || BreakFinder::new(&reader, &Memberships::new(&sources)).list(&selection);
     Ok(Json(api.budget.run(list).await?))

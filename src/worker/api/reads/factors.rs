@@ -152,7 +152,8 @@ impl WorkerApi {
         let FactorsRead { scopes, selection, filter, options } = read;
         let (reader, history) = self.candle_reader(&scopes, &selection, None).await?;
         self.ensure_stored(&scopes, &selection, &reader.live_sources, history.as_ref())?;
-        let rows = estimate_rows(&reader, every.unwrap_or(Interval::Minute), &selection, RowLimit::All);
+        let rows =
+            estimate_rows(&reader, every.unwrap_or(Interval::Minute), &selection, RowLimit::All);
         if rows > PAST_ROWS_MAX {
             let text = format!(
                 "this range has about {rows} rows, and at most {PAST_ROWS_MAX} are computed at once; choose fewer \
@@ -185,7 +186,8 @@ impl WorkerApi {
         );
         let (hot, sources) = (Arc::clone(&self.hot), scopes.main.sources.snapshot());
         let mut past = self
-            .budget.run(move || PastFactors::new(reader, hot, sources, &selection, every))
+            .budget
+            .run(move || PastFactors::new(reader, hot, sources, &selection, every))
             .await?;
         let mut next = move || {
             let rows_at =
@@ -195,7 +197,8 @@ impl WorkerApi {
                 .map(|chunk| chunk.into_iter().flat_map(rows_at).collect::<Vec<_>>()))
         };
         if every.is_none() {
-            let respond = move || Ok(respond_with_rows(options, origin, &next()?.unwrap_or_default()));
+            let respond =
+                move || Ok(respond_with_rows(options, origin, &next()?.unwrap_or_default()));
             return self.budget.run(respond).await?;
         }
         // The rows are computed after the header is sent, so each has its own quality.

@@ -9,13 +9,13 @@ use crate::query::reads::Batches;
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
+use cryptorun_archive::RecordBatch;
 use cryptorun_archive::export::{
     Compression, Encoder, ExportFormat, ExportOptions, ExportRow, Numbers, to_batch,
 };
 use cryptorun_archive::file::FileError;
 use cryptorun_archive::responses::DataOrigin;
 use cryptorun_core::types::quality::Quality;
-use cryptorun_archive::RecordBatch;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use std::sync::Arc;
 
@@ -44,7 +44,9 @@ impl WorkerApi {
         let encoder = Encoder::new::<R>(options, &header_of(origin)).map_err(QueryError::from)?;
         let slices = batches.map_ok(|rows| {
             let starts = (0..rows.num_rows()).step_by(SLICE_ROWS);
-            stream::iter(starts.map(move |at| Ok::<_, QueryError>(rows.slice(at, SLICE_ROWS.min(rows.num_rows() - at)))))
+            stream::iter(starts.map(move |at| {
+                Ok::<_, QueryError>(rows.slice(at, SLICE_ROWS.min(rows.num_rows() - at)))
+            }))
         });
         let start = Some((slices.try_flatten(), encoder, self.budget.clone()));
         let bytes = stream::try_unfold(start, |state| async move {
@@ -52,7 +54,8 @@ impl WorkerApi {
             let Some(rows): Option<RecordBatch> = slices.try_next().await? else {
                 return Ok(Some((budget.run(move || Ok(encoder.finish()?)).await?, None)));
             };
-            let (bytes, encoder) = budget.run(move || Ok((encoder.encode(&rows)?, encoder))).await?;
+            let (bytes, encoder) =
+                budget.run(move || Ok((encoder.encode(&rows)?, encoder))).await?;
             Ok::<_, QueryError>(Some((bytes, Some((slices, encoder, budget)))))
         });
         let mut bytes = bytes.boxed();

@@ -6,9 +6,9 @@ use crate::ingest::feed::FeedEvent;
 use crate::query::service_levels;
 use crate::query::worker_state::WorkerState;
 use crate::replication::{access, probe};
-use crate::scope::job::job;
 use crate::scope::roster;
 use crate::storage::{event_log, removed_scopes, watchdog};
+use crate::supervisor::job;
 use cryptorun_client::session::client::SessionClient;
 use cryptorun_client::session::clock_rate::watch_clocks;
 use cryptorun_platform::Platform;
@@ -38,8 +38,17 @@ pub struct RunningWorker {
 impl Worker {
     /// Starts all tasks. Must be called only once.
     pub fn start(&mut self) -> RunningWorker {
-        let WorkerState { platform, session: state, client, regions, hot, metrics, region, .. } =
-            self.shared.clone();
+        let WorkerState {
+            platform,
+            supervisor,
+            session: state,
+            client,
+            regions,
+            hot,
+            metrics,
+            region,
+            ..
+        } = self.shared.clone();
         let (spawn, work_stop, session_stop) =
             (&platform.spawn, CancellationToken::new(), CancellationToken::new());
         let (failed, failures) = mpsc::channel(1);
@@ -70,10 +79,20 @@ impl Worker {
             spawn.spawn("compared", Box::pin(async { _ = report.await }));
         }
         spawn.spawn("peers", Box::pin(track_peer_addresses(self.shared.clone(), stop())));
-        spawn.spawn("people", access::persist_user_table(platform.clone(), state.clone(), stop()));
+        spawn.spawn(
+            "people",
+            access::persist_user_table(
+                platform.clone(),
+                supervisor.health.clone(),
+                state.clone(),
+                stop(),
+            ),
+        );
         let guard = &self.shared.roster;
-        let roster_task =
-            spawn.spawn("roster", roster::file::persist(guard, platform.clone(), stop()));
+        let roster_task = spawn.spawn(
+            "roster",
+            roster::file::persist(guard, platform.clone(), supervisor.health.clone(), stop()),
+        );
         spawn.spawn("roster", roster::offer::run(guard, client.clone(), stop()));
         if let Some(identity) = self.identity.take() {
             spawn.spawn("roster", identity.offer(guard.clone(), client.clone(), stop()));
@@ -89,16 +108,13 @@ impl Worker {
             job("hot", |stop| hot.run(stop)),
             job("service-levels", |stop| service_levels::run(shared, stop)),
         ];
-        for (name, run) in self.jobs.drain(..).chain(own) {
-            spawn.spawn(name, run(work_stop.clone()));
+        for job in self.jobs.drain(..).chain(own) {
+            supervisor.start(job, &work_stop);
         }
-        let mut work_tasks: Vec<Task> = self
-            .scope_jobs
-            .drain(..)
-            .map(|run| spawn.spawn("scope", run(work_stop.clone())))
-            .collect();
-        work_tasks
-            .push(spawn.spawn("coverage", self.shared.coverage.clone().run(work_stop.clone())));
+        let coverage = Arc::clone(&self.shared.coverage);
+        let awaited = self.scope_jobs.drain(..).map(|run| ("scope", run));
+        let awaited = awaited.chain([job("coverage", |stop| coverage.run(stop))]);
+        let work_tasks = awaited.map(|job| supervisor.start(job, &work_stop)).collect();
         RunningWorker {
             client,
             work_stop,

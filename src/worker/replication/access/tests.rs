@@ -85,7 +85,12 @@ async fn user_table_is_saved_for_the_next_start() {
     let (platform, disk) = (host.platform(), host.disk);
     assert_eq!(load_user_table(&disk).unwrap(), None);
     let (session, stop) = (session(), CancellationToken::new());
-    let keeping = tokio::spawn(persist_user_table(platform, Arc::clone(&session), stop.clone()));
+    let keeping = tokio::spawn(persist_user_table(
+        platform,
+        TaskHealth::new(""),
+        Arc::clone(&session),
+        stop.clone(),
+    ));
     tokio::task::yield_now().await;
     session.set_people(user_table(4, &[("ana", None)]));
     while load_user_table(&disk).unwrap().is_none() {

@@ -2,6 +2,7 @@
 
 use super::RosterGuard;
 use crate::storage::save_json;
+use crate::supervisor::TaskHealth;
 use cryptorun_core::model::roster::chain::RosterChain;
 use cryptorun_core::model::roster::pinned::{PinnedRoster, VerifiedHolder};
 use cryptorun_core::model::scope::ScopeId;
@@ -49,9 +50,10 @@ pub(crate) fn decode(bytes: &[u8]) -> io::Result<PinnedRoster> {
 pub fn persist(
     guard: &RosterGuard,
     platform: Platform,
+    tasks: TaskHealth,
     stop: CancellationToken,
 ) -> BoxFuture<'static, ()> {
-    let (mut pinned, mut is_failing) = (guard.pinned.subscribe(), false);
+    let mut pinned = guard.pinned.subscribe();
     Box::pin(async move {
         loop {
             tokio::select! {
@@ -61,12 +63,8 @@ pub fn persist(
             }
             let PinnedRoster { chain, holders } = pinned.borrow_and_update().clone();
             let saved = SavedRoster { entries: chain.statements(), holders };
-            let Err(error) = save_json(&platform, ROSTER_FILE, &saved).await else {
-                is_failing = false;
+            if save_json(&platform, &tasks, ROSTER_FILE, &saved).await {
                 continue;
-            };
-            if !std::mem::replace(&mut is_failing, true) {
-                tracing::warn!(%error, file = ROSTER_FILE, "cannot save the pinned roster; retrying");
             }
             pinned.mark_changed();
             if stop.run_until_cancelled(tokio::time::sleep(SAVE_RETRY_INTERVAL)).await.is_none() {

@@ -4,6 +4,7 @@ use super::unconfirmed::UnconfirmedTrades;
 use super::{EventLog, EventLogError, LoggedEvent, codec, decode_event, lock};
 use crate::ingest::ids::SourceIds;
 use crate::ingest::model::Trade;
+use crate::supervisor::TaskHealth;
 use cryptorun_platform::boxed;
 use cryptorun_platform::segments::LogOffset;
 use std::time::Duration;
@@ -28,6 +29,10 @@ impl Consumer {
     pub(super) fn new(event_log: EventLog, name: &str, at: LogOffset) -> Self {
         let (name, unconfirmed) = (name.to_owned(), UnconfirmedTrades::default());
         Self { event_log, name, at, next_read_at: Instant::now(), unconfirmed }
+    }
+
+    pub fn tasks(&self) -> &TaskHealth {
+        self.event_log.tasks()
     }
 
     /// Returns the next events, up to about `max_bytes`. Waits if there are none.

@@ -4,6 +4,7 @@
 
 use super::{EventLog, EventLogError, Inner, codec};
 use crate::storage::findings::{Findings, StoredPart};
+use crate::supervisor::TaskHealth;
 use cryptorun_platform::segments::{LogOffset, SegmentReadError, SegmentRecord};
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,6 +17,10 @@ impl EventLog {
     /// Returns the known damage to the event log and to `coverage.json`, and the counts of repairs.
     pub fn findings(&self) -> &Findings {
         &self.inner.findings
+    }
+
+    pub fn tasks(&self) -> &TaskHealth {
+        &self.inner.tasks
     }
 
     /// Returns the numbers of the segments that exist.

@@ -1,8 +1,8 @@
 //! The event log's retention: decides which segments are deleted, and when.
 
 use super::{Inner, codec, lock};
+use crate::supervisor::BackgroundTask;
 use cryptorun_platform::segments::{LogOffset, SegmentedLog, WriterMode};
-use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -56,7 +56,9 @@ impl Inner {
     /// if the log's writer does: a hung disk must not stop the caller's runtime.
     pub(super) fn delete_acknowledged(self: &Arc<Self>, keep: Duration) {
         self.space_freed.notify_waiters();
-        let Some(kept) = self.first_kept(&self.log(), keep) else { return };
+        let Some(kept) = self.first_kept(&self.log(), keep) else {
+            return self.tasks.succeeded(BackgroundTask::EventLogRetention);
+        };
         match &mut *lock(&self.deleting_below) {
             Some(below) => {
                 *below = kept.max(*below);
@@ -93,12 +95,13 @@ impl Inner {
     /// Deletes the segments before `kept`, and those whose deletion is requested in the meantime. Blocks.
     fn delete_below(&self, mut kept: u64) {
         loop {
-            match self.log().remove_segments_below(kept) {
-                Ok(_) => lock(&self.segment_starts).forget_below(kept),
-                // The next acknowledgement retries the deletion; correctness does not depend on it.
-                Err(error) => {
-                    tracing::warn!(error = &error as &dyn Error, "cannot delete event log segments")
-                }
+            // After a failure, the next acknowledgement tries again.
+            if self
+                .tasks
+                .record(BackgroundTask::EventLogRetention, self.log().remove_segments_below(kept))
+                .is_some()
+            {
+                lock(&self.segment_starts).forget_below(kept);
             }
             let mut requested = lock(&self.deleting_below);
             *requested = requested.filter(|below| *below > kept);

@@ -38,6 +38,7 @@ use crate::storage::fenced_log::start::LogStart;
 use crate::storage::fenced_log::store::{Store, StoreError};
 use crate::storage::findings::Findings;
 use crate::storage::watchdog;
+use crate::supervisor::{BackgroundTask, TaskHealth};
 use bytes::Bytes;
 use cryptorun_core::model::report::{Fork, Sealed};
 use cryptorun_core::model::scope::{Epoch, ScopeId};
@@ -144,6 +145,7 @@ struct Inner {
     /// The path of the `LogStart` file. Locked while old segments are deleted.
     start_path: tokio::sync::Mutex<PathBuf>,
     findings: Findings,
+    tasks: TaskHealth,
     count_fork_rows: OnceLock<RowCounter>,
 }
 
@@ -229,7 +231,7 @@ impl Sink {
         .await
     }
 
-    /// Durably saves a record that was written without a lease (`warm/isolated_writer.rs`), outside the chain.
+    /// Durably saves a record that was written without a lease (`isolated_writer.rs`), outside the chain.
     pub async fn write_isolated<R: Into<BatchRecord>>(
         &self,
         make: impl FnOnce(Position) -> R + Send + 'static,
@@ -636,7 +638,7 @@ impl Inner {
     /// Deletes old log segments whose records are durable in the store.
     async fn delete_old_segments(&self) {
         if !self.log.has_obsolete_segments() {
-            return;
+            return self.tasks.succeeded(BackgroundTask::LogTrim);
         }
         // If the lock is taken, another task is already deleting the old segments.
         let Ok(path) = self.start_path.try_lock() else { return };
@@ -653,9 +655,7 @@ impl Inner {
             }
             Ok::<_, SinkError>(())
         };
-        if let Err(error) = done.await {
-            tracing::warn!(scope = %self.scope, %error, "cannot trim the batch log");
-        }
+        self.tasks.record(BackgroundTask::LogTrim, done.await);
     }
 
     fn store_error(&self) -> Option<String> {
@@ -664,7 +664,10 @@ impl Inner {
 
     async fn truncate_into_fork(&self, forks: &Forks, to: u64) -> Result<(), SinkError> {
         self.log.position_at(to).ok_or(SinkError::CutTooDeep { to })?;
-        let gone = self.log.entries_after(to).ok_or(SinkError::CutTooDeep { to })?;
+        let gone = self.log.load_entries_after(to);
+        if to + gone.len() as u64 != self.log.end().seq {
+            return Err(SinkError::CutTooDeep { to });
+        }
         let mut by_token: BTreeMap<Token, Vec<&ChainEntry>> = BTreeMap::new();
         gone.iter().for_each(|entry| by_token.entry(entry.header.token).or_default().push(entry));
         let at = self.now();

@@ -4,7 +4,7 @@
 //! Each token has one fork file, named after scope, token and region. A long fork continues in further files, and
 //! adding a record rewrites only the last one. The file is durable before its records leave the chain, so a crash in
 //! between leaves both, and repeating the cut produces the same file. Records that were written but never became
-//! visible go into the same fork. Records written without a lease (`warm/isolated_writer.rs`) form a separate chain, in
+//! visible go into the same fork. Records written without a lease (`isolated_writer.rs`) form a separate chain, in
 //! the fork of `Token::NONE`.
 //!
 //! Merging a fork does not delete it.

@@ -9,8 +9,9 @@
 //! 3. A token's first record is an `EpochStart`. Only a `Reopen` of the same token, or a higher token, may follow its
 //!    barrier.
 //!
-//! Memory and the log's folder hold as much of the chain's end as a cut may need; older records exist only in the
-//! store. `start.rs` records where the log begins once its oldest segments are deleted.
+//! The log's folder holds as much of the chain's end as a cut may need, and memory the bytes of its newest part; older
+//! records exist only in the store.
+//! `start.rs` records where the log begins once its oldest segments are deleted.
 //!
 //! Lease checks, token checks and concurrent writers are handled in `fence.rs`.
 
@@ -42,8 +43,8 @@ const JOURNAL_ENTRY: u8 = 4;
 /// The entry kind that is written as padding over entries lost to damage.
 pub(super) const FILLER: u8 = 5;
 
-/// The minimum number of records kept in memory regardless of their size, because truncating the chain may need them.
-const MEMORY_RECORDS_MIN: usize = 512;
+/// The minimum number of records that a cut can remove, regardless of their size.
+const CUT_RECORDS_MIN: usize = 512;
 /// Chunk size for reading the log from disk.
 const READ_CHUNK_BYTES: usize = 4 << 20;
 
@@ -133,6 +134,8 @@ pub struct RecordLog {
 #[derive(Debug, Default)]
 struct MemoryState {
     entries: VecDeque<ChainEntry>,
+    /// The number of the oldest entries whose bytes are only on the disk.
+    unloaded: usize,
     bytes: usize,
     /// The size limit of `entries`, from which replicas that lag only a little are served. Older records are read from
     /// the store.
@@ -403,7 +406,31 @@ impl RecordLog {
     /// Returns the entries that follow record `after`, or `None` if some of them are no longer in memory.
     pub fn entries_after(&self, after: u64) -> Option<Vec<ChainEntry>> {
         let memory = self.memory();
-        (after >= memory.base.seq).then(|| memory.entries_after(after).cloned().collect())
+        let is_loaded = after >= memory.base.seq + memory.unloaded as u64;
+        is_loaded.then(|| memory.entries_after(after).cloned().collect())
+    }
+
+    /// Returns the entries that follow record `after`, as far back as a cut can reach and the disk has them intact. Blocks
+    /// if some are not in memory.
+    pub fn load_entries_after(&self, after: u64) -> Vec<ChainEntry> {
+        let mut entries: Vec<ChainEntry> = self.memory().entries_after(after).cloned().collect();
+        let Some(first) = entries.first().filter(|it| it.bytes.is_empty()) else {
+            return entries;
+        };
+        let first_seq = first.position.seq;
+        // The scrub reports an unreadable log. Here it only shortens the result.
+        let _ = self.replay(|past| {
+            if let ReplayedRecord::Record(bytes, hash, header) = past
+                && let Some(at) = header.seq().checked_sub(first_seq)
+                && let Some(entry) =
+                    entries.get_mut(at as usize).filter(|it| it.position.hash == hash)
+            {
+                entry.bytes = bytes;
+            }
+            Ok::<_, LogError>(())
+        });
+        let intact = entries.iter().rposition(|it| it.bytes.is_empty()).map_or(0, |at| at + 1);
+        entries.split_off(intact)
     }
 
     /// Returns the sequence number and token of each record in memory.
@@ -503,12 +530,20 @@ impl MemoryState {
     }
 
     fn trim(&mut self) {
-        while self.bytes > self.bytes_max && self.entries.len() > MEMORY_RECORDS_MIN {
-            let Some(oldest) = self.entries.pop_front() else { return };
-            self.bytes -= oldest.bytes.len();
-            (self.base, self.base_rows) = (oldest.position, oldest.total_rows);
-            self.base_header = Some(oldest.header);
+        while self.bytes > self.bytes_max && self.unloaded + 1 < self.entries.len() {
+            self.bytes -= std::mem::take(&mut self.entries[self.unloaded].bytes).len();
+            self.unloaded += 1;
         }
+        self.forget_oldest(self.unloaded.min(self.entries.len().saturating_sub(CUT_RECORDS_MIN)));
+    }
+
+    /// Moves the base past this many unloaded entries.
+    fn forget_oldest(&mut self, count: usize) {
+        if let Some(last) = self.entries.drain(..count).next_back() {
+            (self.base, self.base_rows) = (last.position, last.total_rows);
+            self.base_header = Some(last.header);
+        }
+        self.unloaded -= count;
     }
 
     fn cut(&mut self, to: u64) {
@@ -516,6 +551,7 @@ impl MemoryState {
             let gone = self.entries.pop_back();
             self.bytes -= gone.map_or(0, |entry| entry.bytes.len());
         }
+        self.unloaded = self.unloaded.min(self.entries.len());
     }
 
     fn replay(

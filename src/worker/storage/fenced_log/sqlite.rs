@@ -11,6 +11,7 @@
 
 mod checksums;
 mod examination;
+mod packing;
 mod recovery;
 mod shrinking;
 
@@ -41,9 +42,11 @@ use tokio::sync::oneshot;
 
 /// How long to wait for another process, such as a backup or a `sqlite3` shell, to unlock the file.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
-/// The number of records that can be rolled back: one day at one record per ten seconds. That is ample, because an old
-/// holder's extra records are rolled back within minutes of the start of the next epoch.
+/// The number of records whose undo data is kept: two days of warm records.
 pub const UNDO_RECORDS_MAX: u64 = 8_640;
+/// The number of records that can be rolled back in a store whose tier [settles](TierTables::settle) them: six hours of
+/// warm records. After a deeper cut, the store is copied from another region.
+pub const UNSETTLED_RECORDS: u64 = 1_080;
 /// How long records are retained for replication. A region that is new or was offline for longer copies a row snapshot
 /// instead.
 pub const RECORD_RETENTION: Duration = Duration::from_secs(7 * 24 * 60 * 60);
@@ -97,6 +100,12 @@ pub trait TierTables: Send + 'static {
 
     /// Reverts the changes of all records after `to`.
     fn undo(tx: &Transaction<'_>, to: u64) -> rusqlite::Result<()>;
+
+    /// Discards the undo data that only a rollback of record `seq` needs. If this returns `true`, the record is
+    /// compressed, and is never rolled back.
+    fn settle(_: &Transaction<'_>, _seq: u64) -> rusqlite::Result<bool> {
+        Ok(false)
+    }
 
     /// Discards the undo data of records up to `seq`, which will never be rolled back.
     fn discard_undo(tx: &Transaction<'_>, seq: u64) -> rusqlite::Result<()>;
@@ -199,6 +208,7 @@ impl<T: TierTables> SqliteStore<T> {
         // Without recursive triggers, the checksum triggers would not fire for a row that `INSERT OR REPLACE` deletes.
         db.execute_batch("PRAGMA recursive_triggers = ON")?;
         [SCHEMA, checksums::SCHEMA, T::SCHEMA].iter().try_for_each(|sql| db.execute_batch(sql))?;
+        packing::migrate(&db)?;
         T::migrate(&mut db)?;
         let (position, tx) = (position(&db)?, db.transaction()?);
         match checksums::are_current(&tx, position)? {
@@ -281,6 +291,11 @@ impl<T: TierTables> Store for SqliteStore<T> {
             let has_expired = T::expire(tx, end.seq, bytes)?;
             tx.prepare_cached("INSERT INTO batch (seq, hash, bytes) VALUES (?1, ?2, ?3)")?
                 .execute(params![end.seq.cast_signed(), end.hash.0, bytes])?;
+            if let Some(seq) = end.seq.checked_sub(UNSETTLED_RECORDS)
+                && T::settle(tx, seq)?
+            {
+                packing::pack(tx, seq)?;
+            }
             T::discard_undo(tx, end.seq.saturating_sub(UNDO_RECORDS_MAX))?;
             if end.seq.is_multiple_of(PRUNE_EVERY_RECORDS) {
                 prune(tx, header.sealed_at)?;
@@ -306,7 +321,9 @@ impl<T: TierTables> Store for SqliteStore<T> {
         };
         let oldest =
             self.oldest_seq()?.max((self.position.seq + 1).saturating_sub(UNDO_RECORDS_MAX));
-        if to + 1 < oldest {
+        if to + 1 < oldest
+            || packing::has_packed_after(&self.db, to).map_err(|it| self.classify_error(it))?
+        {
             return Err(StoreError::RollbackTooDeep { to, oldest });
         }
         let end = Position { seq: to, hash };
@@ -345,16 +362,16 @@ impl<T: TierTables> Store for SqliteStore<T> {
     fn records(&self, after: u64, to: u64, bytes_max: usize) -> Result<Vec<Vec<u8>>, StoreError> {
         let read = || -> rusqlite::Result<Vec<Vec<u8>>> {
             let mut query = self.db.prepare_cached(
-                "SELECT seq, hash, bytes FROM batch WHERE seq > ?1 AND seq <= ?2 ORDER BY seq",
+                "SELECT seq, hash, bytes, unpacked_len FROM batch WHERE seq > ?1 AND seq <= ?2 ORDER BY seq",
             )?;
             let mut rows = query.query([after.cast_signed(), to.cast_signed()])?;
             let (mut found, mut size) = (Vec::<Vec<u8>>::new(), 0);
             while let Some(row) = rows.next()? {
-                if verified_record(row)?.is_none() {
+                let bytes = packing::unpack(row)?.into_owned();
+                if verified_record(row, &bytes)?.is_none() {
                     let seq: i64 = row.get(0)?;
                     return Err(corrupt(format!("record {seq} does not match its hash")));
                 }
-                let bytes: Vec<u8> = row.get(2)?;
                 size += bytes.len();
                 if size > bytes_max && !found.is_empty() {
                     break;
@@ -527,11 +544,13 @@ fn connect(path: &Path, flags: OpenFlags) -> rusqlite::Result<Connection> {
     Ok(db)
 }
 
-/// Takes a row (`seq, hash, bytes`) of the `batch` table and returns the record's header and position, or `None` if the
+/// Takes a row (`seq, hash`) of the `batch` table and its bytes, and returns the record's header and position, or `None` if the
 /// bytes do not match the sequence number and hash.
-fn verified_record(row: &rusqlite::Row<'_>) -> rusqlite::Result<Option<(BatchHeader, Position)>> {
+fn verified_record(
+    row: &rusqlite::Row<'_>,
+    bytes: &[u8],
+) -> rusqlite::Result<Option<(BatchHeader, Position)>> {
     let (seq, hash) = (row.get::<_, i64>(0)?.cast_unsigned(), row.get_ref(1)?.as_blob().ok());
-    let bytes = row.get_ref(2)?.as_blob().unwrap_or_default();
     let found = decode_header(bytes).ok().map(|it| (it, position_after(it.prev, bytes)));
     Ok(found.filter(|(_, at)| at.seq == seq && Some(&at.hash.0[..]) == hash))
 }

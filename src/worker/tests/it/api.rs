@@ -1,6 +1,7 @@
 //! Tests of the data API.
 
 mod breaks;
+mod budget;
 mod contradictions;
 mod factors;
 mod failed_reads;
@@ -9,7 +10,7 @@ mod imports;
 mod kept_hours;
 mod liquidity;
 mod origins;
-mod quality;
+pub(crate) mod quality;
 mod retention;
 mod second_day;
 

@@ -82,8 +82,7 @@ fn issued(lab: &TestWorkers, seconds: std::ops::Range<u64>) -> IdSet {
 /// Returns the ids of `SOL` in a region's candles and in its tables.
 async fn stored(lab: &TestWorkers, region: &str) -> [IdSet; 2] {
     let site = lab.site(region);
-    let both =
-        [site.candles().stored_ids().await, site.tables().copier.versions.stored_ids().await];
+    let both = [site.candles().stored_ids().await, site.tables().cold.versions.stored_ids().await];
     both.map(|ids| ids.unwrap().remove(&source(SOL)).unwrap_or_default())
 }
 

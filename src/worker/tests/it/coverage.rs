@@ -160,18 +160,18 @@ async fn trades_of_a_lost_file_are_stored_again() {
     let lab = TestWorkers::start_three([BOTH; 3]);
     lab.run(30, &[BTC, ETH]).await;
     let east = lab.site(EAST);
-    let file = east.tables().copier.live_files("trades").await.unwrap().remove(1);
+    let file = east.tables().cold.live_files("trades").await.unwrap().remove(1);
     let path = format!("cold-global/trades/{}", file.path());
     REGIONS.iter().for_each(|region| lab.site(region).disk.remove(path.as_ref()).unwrap());
     let (table, file) = east.tables().confirm_lost(&file.path()).await.unwrap();
-    east.tables().copier.pending_losses.add(&table, file);
+    east.tables().cold.pending_losses.add(&table, file);
     lab.run(100, &[]).await;
     lab.assert_matches_venue(BTC).await;
     lab.assert_matches_venue(ETH).await;
 }
 
 /// Starts three regions, of which `us-east-1` stores trade 170 with a price that differs from the venue's.
-async fn start_with_a_wrong_trade(lab: &TestWorkers) {
+pub(crate) async fn start_with_a_wrong_trade(lab: &TestWorkers) {
     lab.state().scrub_every = Some("1h");
     REGIONS.iter().for_each(|region| lab.start(region, BTC));
     [warm(), cold()].iter().for_each(|scope| lab.grant(scope, EAST));

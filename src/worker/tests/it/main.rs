@@ -6,6 +6,7 @@ mod assignment;
 mod coverage;
 mod repairs;
 mod residency;
+mod tasks;
 mod warm_checks;
 
 /// As in the program. Workers make many small allocations.

@@ -42,7 +42,7 @@ struct Deployment {
 }
 
 #[derive(Clone, Default)]
-struct RecordingBroker(Arc<Mutex<String>>);
+pub(crate) struct RecordingBroker(Arc<Mutex<String>>);
 
 #[tokio::test(start_paused = true)]
 async fn no_resident_row_appears_outside_its_region() {

@@ -56,8 +56,8 @@ const SET_ROW: &str = "UPDATE candle SET row = ?2 WHERE open_us = ?1";
 async fn a_healthy_replica_passes_every_check_that_can_be_evaluated() {
     let lab = lab_after_five_minutes().await;
     for (scope, expected) in [
-        (warm(), "11 pass; anomaly inconclusive (no symbol has a busy minute at two venues)"),
-        (cold(), "9 pass"),
+        (warm(), "12 pass; anomaly inconclusive (no symbol has a busy minute at two venues)"),
+        (cold(), "10 pass"),
     ] {
         let (site, mut report) = (lab.site(WEST), ScopeReport::default());
         site.handle(&scope).refresh_checks(&site.shared.session, site.shared.platform.clock.boot());
@@ -214,10 +214,10 @@ async fn clock_drift_flags_rows_and_large_skew_withholds_them() {
     offset.store(2 * 3_600_000, Ordering::Relaxed);
     lab.run(60, &[BTC]).await;
     assert_eq!(lab.read_candles(WEST, BTC).await.1, [minute(1), minute(2)]);
-    let versions = lab.site(WEST).tables().copier.versions.clone();
+    let versions = lab.site(WEST).tables().cold.versions.clone();
     let last = versions.run_query(|store| store.last("trades")).await.unwrap().unwrap();
     assert!(last.version.at <= lab.now(), "a version is dated {}", last.version.at);
-    assert_eq!(last.version.notes.clock_offset_ms, Some(2 * 3_600_000));
+    assert_eq!(last.version.clock_offset_ms, Some(2 * 3_600_000));
 
     offset.store(0, Ordering::Relaxed);
     lab.run(60, &[]).await;

@@ -5,12 +5,13 @@ use super::copier::Copier;
 use super::folder::Folder;
 use super::replica::TableReplica;
 use super::samples::SampleCursors;
+use super::scope::ColdScope;
 use super::validator::TableValidator;
 use super::versions::SharedVersionStore;
 use super::writer::TableWriter;
-use crate::scope::job::job;
 use crate::storage::event_log::EventLogError;
 use crate::storage::fenced_log::fence::Sink;
+use crate::supervisor::job;
 use crate::tiers::context::{AssembledScope, TierContext};
 use crate::tiers::coverage::REFILLS_MAX;
 use crate::tiers::warm::candles::CandleStoreHandle;
@@ -34,13 +35,15 @@ pub(crate) fn assemble(
     let TierContext { settings, id, sources, session, sink, .. } = *context;
     let host_clock = Arc::clone(&context.platform.clock);
     let clock: Arc<dyn Clock> = Arc::new(TableClock { host_clock, session: Arc::clone(session) });
-    let copier =
-        Copier::new(id.clone(), Arc::clone(folder), versions.clone(), Arc::clone(context.regions));
-    let copier = Arc::new(
-        copier
-            .with_rate_limit(settings.copy_rate)
-            .with_location_check(make_bucket_residency_check(context)),
+    let cold = ColdScope::new(
+        id.clone(),
+        Arc::clone(folder),
+        versions.clone(),
+        Arc::clone(context.regions),
     );
+    let cold = Arc::new(cold.with_location_check(make_bucket_residency_check(context)));
+    context.results.supervise(&cold.tasks);
+    let copier = Copier::new(Arc::clone(&cold), settings.copy_rate);
     let every = settings.sync_every;
     let replica =
         TableReplica::new(sink.clone(), copier.clone(), session.clone(), clock.clone(), every);
@@ -64,7 +67,7 @@ pub(crate) fn assemble(
     let (samples, sampler) = SampleCursors::assemble(context, Arc::clone(&clock));
     writer = writer.with_samples(samples);
     jobs.push(sampler);
-    jobs.push(super::fetch::job(context, Arc::clone(&copier)));
+    jobs.push(super::fetch::job(context, cold));
     let validator = TableValidator {
         sink: sink.clone(),
         replica: Arc::clone(&replica),

@@ -5,13 +5,9 @@
 //! reads. All calls block.
 
 use crate::tiers::cold::folder::{Folder, entry_name, log_name, parse_version_number};
+use crate::tiers::cold::{CHECKPOINT_INTERVAL, RETAINED_CHECKPOINT_INTERVAL};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-
-/// Versions between checkpoints, and so the maximum number of log entries that a reader opens.
-pub const CHECKPOINT_INTERVAL: u64 = 32;
-/// Versions between the checkpoints that are retained long-term: about one a day.
-pub const RETAINED_CHECKPOINT_INTERVAL: u64 = 16 * CHECKPOINT_INTERVAL;
 
 const POINTER_FILE: &str = "_last_checkpoint";
 const CHECKPOINT_SUFFIX: &str = ".checkpoint.parquet";

@@ -7,9 +7,10 @@
 //! until that version is written, and an interrupted compaction is repeated.
 
 use crate::storage::fenced_log::store::StoreError;
-use crate::tiers::cold::copier::Copier;
+use crate::supervisor::{BackgroundTask, WriterTask};
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::partition_date;
+use crate::tiers::cold::scope::ColdScope;
 use crate::tiers::cold::versions::TableFile;
 use cryptorun_archive::delta::version::DataFile;
 use cryptorun_archive::file::FileError;
@@ -40,7 +41,7 @@ pub struct CompactedFile {
 
 /// Compacts some tables in turn while this worker holds the lease.
 pub struct Compactor {
-    copier: Arc<Copier>,
+    cold: Arc<ColdScope>,
     tables: Vec<&'static str>,
     /// Notified when a compaction has a result.
     on_result: Option<Arc<Notify>>,
@@ -50,14 +51,14 @@ pub struct Compactor {
 }
 
 struct RunningCompaction {
-    done: oneshot::Receiver<Result<Vec<CompactedFile>, FileError>>,
+    done: oneshot::Receiver<(Vec<CompactedFile>, Result<(), FileError>)>,
     /// Cancels the compaction on drop.
     _stop: DropGuard,
 }
 
 impl Compactor {
-    pub fn new(copier: Arc<Copier>, tables: Vec<&'static str>) -> Self {
-        Self { copier, tables, on_result: None, table_index: 0, running: None }
+    pub fn new(cold: Arc<ColdScope>, tables: Vec<&'static str>) -> Self {
+        Self { cold, tables, on_result: None, table_index: 0, running: None }
     }
 
     #[must_use]
@@ -79,8 +80,12 @@ impl Compactor {
         if let Some(running) = &mut self.running {
             match running.done.try_recv() {
                 Err(oneshot::error::TryRecvError::Empty) => return Ok((table, merged)),
-                Ok(Ok(done)) => merged = done,
-                Ok(Err(error)) => tracing::warn!(table, %error, "compaction failed"),
+                Ok((done, result)) => {
+                    self.cold
+                        .tasks
+                        .record(BackgroundTask::Writer(WriterTask::Compaction(table)), result);
+                    merged = done;
+                }
                 Err(oneshot::error::TryRecvError::Closed) => {}
             }
         }
@@ -89,42 +94,43 @@ impl Compactor {
             self.table_index = (self.table_index + 1) % self.tables.len();
             let next = self.tables[self.table_index];
             let mut files =
-                self.copier.versions.run_query(move |store| store.live_files(next)).await?;
+                self.cold.versions.run_query(move |store| store.live_files(next)).await?;
             // The caller is about to replace the inputs of the finished compaction.
             files.retain(|it| !merged.iter().any(|done| done.replaced.contains(&it.file)));
             if select_inputs(&files, now, OUTPUT_BYTES_MAX).is_some() {
                 self.start(next, files, now);
                 break;
             }
+            self.cold.tasks.succeeded(BackgroundTask::Writer(WriterTask::Compaction(next)));
         }
         Ok((table, merged))
     }
 
     fn start(&mut self, table: &'static str, files: Vec<TableFile>, now: WallTime) {
         let (stop, (reply, done)) = (CancellationToken::new(), oneshot::channel());
-        let (folder, is_cancelled) = (Arc::clone(&self.copier.folder), stop.clone());
+        let (folder, is_cancelled) = (Arc::clone(&self.cold.folder), stop.clone());
         let on_result = self.on_result.clone();
         let compact = move || {
             let merged = merge(&folder, table, files, now, &|| is_cancelled.is_cancelled());
             // A failure is retried at the next commit, not at once.
-            let has_result = merged.as_ref().is_ok_and(|it| !it.is_empty());
+            let has_result = !merged.0.is_empty();
             drop(reply.send(merged));
             on_result.iter().filter(|_| has_result).for_each(|it| it.notify_one());
         };
-        drop(self.copier.versions.spawn_blocking("merge", compact));
+        drop(self.cold.versions.spawn_blocking("merge", compact));
         self.running = Some(RunningCompaction { done, _stop: stop.drop_guard() });
     }
 }
 
-/// Compacts a table's files, oldest day first, up to the limits of one version.
+/// Compacts a table's files, oldest day first, up to the limits of one version. Also returns a day's failure.
 fn merge(
     folder: &Folder,
     table: &str,
     mut files: Vec<TableFile>,
     now: WallTime,
     is_cancelled: &dyn Fn() -> bool,
-) -> Result<Vec<CompactedFile>, FileError> {
-    let (mut merged, mut bytes_left) = (Vec::new(), OUTPUT_BYTES_MAX);
+) -> (Vec<CompactedFile>, Result<(), FileError>) {
+    let (mut merged, mut bytes_left, mut result) = (Vec::new(), OUTPUT_BYTES_MAX, Ok(()));
     while merged.len() < COMPACTED_FILES_MAX
         && let Some(replaced) = select_inputs(&files, now, bytes_left)
     {
@@ -134,12 +140,12 @@ fn merge(
                 bytes_left = bytes_left.saturating_sub(file.bytes);
                 merged.push(CompactedFile { replaced, file });
             }
-            Err(FileError::Cancelled) => return Err(FileError::Cancelled),
+            Err(FileError::Cancelled) => break,
             // A damaged file is repaired from another region. Continue with the other days meanwhile.
-            Err(error) => tracing::warn!(table, %error, "compaction failed"),
+            Err(error) => result = Err(error),
         }
     }
-    Ok(merged)
+    (merged, result)
 }
 
 /// Selects files of one day to merge, totaling at most `bytes_left`. Returns `None` if no day needs compaction. `files`

@@ -5,32 +5,27 @@
 //! files are requested in one stream from the nearest region, and the remainder from the next nearest.
 
 use crate::replication::follower::{BlobCopier, BlobError};
-use crate::replication::peers::Regions;
 use crate::replication::protocol;
-use crate::storage::fenced_log::store::StoreError;
-use crate::tiers::cold::fetch::FetchBoard;
+use crate::replication::server::{DataService, StreamHandler};
+use crate::tiers::cold::errors::{CopyError, MissingFile};
 use crate::tiers::cold::fetch_claims::FileClaims;
-use crate::tiers::cold::folder::Folder;
-use crate::tiers::cold::import::ImportQueue;
 use crate::tiers::cold::incoming::IncomingFile;
-use crate::tiers::cold::lost_files::PendingLosses;
 use crate::tiers::cold::progress::{CopyGuard, CopyProgress};
+use crate::tiers::cold::scope::ColdScope;
 use crate::tiers::cold::throttle::Throttle;
 use crate::tiers::cold::transfer::{
     FILES_PER_REQUEST, FILES_STREAM_KIND, FilePart, FilesRequest, PART_BYTES_MAX, READ_BYTES,
     WantedFile,
 };
-use crate::tiers::cold::versions::{
-    SharedVersionStore, VersionStore, decode_record_entries, is_valid_table_name,
-};
+use crate::tiers::cold::versions::{decode_record_entries, is_valid_table_name};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_archive::delta::version::DataFile;
-use cryptorun_archive::tables::trades::{self, TableTrade};
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
-use cryptorun_platform::net::{CallError, Duplex};
+use cryptorun_platform::net::{CallError, Duplex, Peer};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,34 +39,6 @@ const WRITE_BATCH_BYTES: usize = 8 << 20;
 
 /// The refusal of a file that the sender lacks and that only time travel needs.
 const LACKS_REPLACED_FILE: &str = "it lacks the file too, which a later version replaces";
-
-/// A table file that this region lacks.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MissingFile {
-    pub table: String,
-    pub file: DataFile,
-    /// The error from each failed attempt to fetch the file.
-    pub errors: Vec<String>,
-}
-
-impl MissingFile {
-    pub fn new(table: &str, file: DataFile) -> Self {
-        Self { table: table.to_owned(), file, errors: Vec::new() }
-    }
-
-    pub fn error_message(&self) -> String {
-        let status = match self.errors.is_empty() {
-            true => "no other region is reachable".to_owned(),
-            false => self.errors.join("; "),
-        };
-        format!("cannot fetch {} ({status})", self.file.path())
-    }
-}
-
-/// The files that no region could supply. Never empty.
-#[derive(Debug, thiserror::Error)]
-#[error("{}", .0.first().map(MissingFile::error_message).unwrap_or_default())]
-pub struct CopyError(pub Vec<MissingFile>);
 
 /// The reason why a file transfer failed.
 enum TransferError {
@@ -126,19 +93,10 @@ impl ReceivedParts {
 
 /// Fetches a cold scope's table files from other regions, and serves this region's files to them.
 pub struct Copier {
-    pub scope: ScopeId,
-    pub folder: Arc<Folder>,
-    /// The version store, whose thread pool also runs blocking file I/O.
-    pub versions: SharedVersionStore,
-    pub regions: Arc<Regions>,
-    pub pending_losses: PendingLosses,
+    pub cold: Arc<ColdScope>,
     pub progress: CopyProgress,
-    pub imports: ImportQueue,
-    pub fetches: FetchBoard,
     fetch_locks: FileClaims,
     throttle: Throttle,
-    /// Returns the reason, if any, why the tables may not be stored in their configured location.
-    location_check: Box<dyn Fn() -> Option<String> + Send + Sync>,
 }
 
 #[async_trait]
@@ -161,46 +119,10 @@ impl BlobCopier for Copier {
 }
 
 impl Copier {
-    pub fn new(
-        scope: ScopeId,
-        folder: Arc<Folder>,
-        versions: SharedVersionStore,
-        regions: Arc<Regions>,
-    ) -> Self {
-        let (pending_losses, progress, imports, fetch_locks, throttle) = Default::default();
-        let location_check = Box::new(|| None);
-        Self {
-            scope,
-            folder,
-            versions,
-            regions,
-            pending_losses,
-            progress,
-            imports,
-            fetches: FetchBoard::default(),
-            fetch_locks,
-            throttle,
-            location_check,
-        }
-    }
-
-    /// Blocks all access to the tables' folder while `location_check` returns a reason.
-    pub fn with_location_check(
-        self,
-        location_check: impl Fn() -> Option<String> + Send + Sync + 'static,
-    ) -> Self {
-        Self { location_check: Box::new(location_check), ..self }
-    }
-
-    /// Fails with the reason if the tables may not be stored in their configured location.
-    pub fn ensure_allowed(&self) -> io::Result<()> {
-        (self.location_check)()
-            .map_or(Ok(()), |reason| Err(io::Error::new(io::ErrorKind::PermissionDenied, reason)))
-    }
-
-    /// Limits fetching to `rate` bytes per second, if set.
-    pub fn with_rate_limit(self, rate: Option<u64>) -> Self {
-        Self { throttle: Throttle::new(rate), ..self }
+    /// Creates a copier that fetches at most `rate` bytes per second, if that is set.
+    pub fn new(cold: Arc<ColdScope>, rate: Option<u64>) -> Arc<Self> {
+        let (progress, fetch_locks) = Default::default();
+        Arc::new(Self { cold, progress, fetch_locks, throttle: Throttle::new(rate) })
     }
 
     /// Fetches the `files` that are missing locally, trying the region `first` and then the others, nearest first.
@@ -213,7 +135,7 @@ impl Copier {
         files: Vec<MissingFile>,
         first: Option<&RegionName>,
     ) -> Result<(), CopyError> {
-        let others = self.regions.nearest_first(&self.scope).into_iter();
+        let others = self.cold.regions.nearest_first(&self.cold.id).into_iter();
         let others = others.filter(|region| Some(region) != first);
         let regions: Vec<RegionName> = first.cloned().into_iter().chain(others).collect();
         let _claim = self.fetch_locks.claim(files.iter().map(|it| it.file.hash).collect()).await;
@@ -232,7 +154,7 @@ impl Copier {
             return Ok(files);
         }
         let requested = files.clone();
-        let here = self.run_on_folder(move |folder| {
+        let here = self.cold.run_on_folder(move |folder| {
             folder.filter_out(files, |it| folder.has_file(&it.table, &it.file))
         });
         here.await.map_err(|error| CopyError(with_fetch_error(requested, &error.to_string())))
@@ -240,13 +162,14 @@ impl Copier {
 
     /// Fetches files from one region, and returns those that failed.
     async fn fetch(&self, mut wanted: Vec<MissingFile>, from: &RegionName) -> Vec<MissingFile> {
-        let stream = self.regions.open_bulk_stream(&self.scope, from, FILES_STREAM_KIND).await;
+        let stream =
+            self.cold.regions.open_bulk_stream(&self.cold.id, from, FILES_STREAM_KIND).await;
         let Duplex { tx, mut rx } = match stream {
             Ok(duplex) => duplex,
             Err(error) => return with_fetch_error(wanted, &format!("{from}: {error}")),
         };
         let files = wanted.clone();
-        let arrived = self.run_on_folder(move |folder| {
+        let arrived = self.cold.run_on_folder(move |folder| {
             Ok(files.iter().map(|it| folder.received_bytes(&it.file)).collect::<Vec<_>>())
         });
         let arrived = match arrived.await {
@@ -265,7 +188,7 @@ impl Copier {
         let requested: Vec<WantedFile> = requested.collect();
         let send_requests = async {
             for files in requested.chunks(FILES_PER_REQUEST) {
-                let (scope, files) = (self.scope.clone(), files.to_vec());
+                let (scope, files) = (self.cold.id.clone(), files.to_vec());
                 // Ignore send errors: the receiving side notices a closed stream.
                 drop(tx.send(protocol::encode_request(&FilesRequest { scope, files })).await);
             }
@@ -313,7 +236,7 @@ impl Copier {
         let files =
             files.into_iter().map(|(MissingFile { table, file, .. }, it)| (table, file, it));
         let files: Vec<_> = files.collect();
-        let written = self.run_on_folder(move |folder| folder.put_all(&files)).await;
+        let written = self.cold.run_on_folder(move |folder| folder.put_all(&files)).await;
         written.map_or_else(|error| with_fetch_error(missing, &error.to_string()), |()| Vec::new())
     }
 
@@ -347,7 +270,7 @@ impl Copier {
             }
             if !parts.is_empty() {
                 let (table, file, before) = (table.clone(), file.clone(), incoming.take());
-                let written = self.run_on_folder(move |folder| {
+                let written = self.cold.run_on_folder(move |folder| {
                     let mut incoming = before.map_or_else(|| folder.begin_incoming(&file), Ok)?;
                     parts.iter().try_for_each(|bytes| incoming.add(bytes))?;
                     if !is_last {
@@ -409,12 +332,12 @@ impl Copier {
             return Err(FilePart::Refused(format!("{table} has no file {named}")));
         };
         let path = file.path();
-        let read = self.run_on_table_files(table, move |folder, table| {
+        let read = self.cold.run_on_table_files(table, move |folder, table| {
             folder.read(table, &path, from, READ_BYTES)
         });
         match read.await {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let state = self.query_table(table, move |store, table| {
+                let state = self.cold.query_table(table, move |store, table| {
                     Ok((store.is_obsolete(table, &file)?, store.is_replaced(table, &file)?))
                 });
                 Err(match state.await {
@@ -435,59 +358,42 @@ impl Copier {
         region: &RegionName,
     ) -> Result<FilePart, CallError> {
         let Duplex { tx, mut rx } =
-            self.regions.open_bulk_stream(&self.scope, region, FILES_STREAM_KIND).await?;
+            self.cold.regions.open_bulk_stream(&self.cold.id, region, FILES_STREAM_KIND).await?;
         let from = file.bytes.saturating_sub(1);
         let wanted = WantedFile { table: table.to_owned(), file: file.path(), from };
-        let requested = FilesRequest { scope: self.scope.clone(), files: vec![wanted] };
+        let requested = FilesRequest { scope: self.cold.id.clone(), files: vec![wanted] };
         drop(tx.send(protocol::encode_request(&requested)).await);
         let answer = tokio::time::timeout(PART_TIMEOUT, rx.recv()).await.ok().flatten();
         answer.and_then(|part| FilePart::decode(&part)).ok_or(CallError::TimedOut)
     }
+}
 
-    /// Reads all trades from a local file.
-    pub async fn read_trades(&self, table: &str, file: &DataFile) -> io::Result<Vec<TableTrade>> {
-        let file = file.clone();
-        let read = self.run_on_table_files(table, move |folder, table| {
-            trades::read(folder.read_whole(table, &file)?, file.hash).map_err(io::Error::other)
-        });
-        read.await
-    }
+/// Serves file transfer streams ([`FILES_STREAM_KIND`]) from each scope's tables.
+pub struct FileServer(pub BTreeMap<ScopeId, Arc<Copier>>);
 
-    /// Returns the files of a table's latest version.
-    pub async fn live_files(&self, table: &str) -> Result<Vec<DataFile>, StoreError> {
-        let live = self.query_table(table, VersionStore::live_files).await?;
-        Ok(live.into_iter().map(|kept| kept.file).collect())
-    }
-
-    /// Runs a query about one table against the version store, off the async runtime.
-    pub(crate) async fn query_table<T: Send + 'static>(
-        &self,
-        table: &str,
-        query: impl FnOnce(&VersionStore, &str) -> Result<T, StoreError> + Send + 'static,
-    ) -> Result<T, StoreError> {
-        let table = table.to_owned();
-        self.versions.run_query(move |store| query(store, &table)).await
-    }
-
-    /// Runs a blocking operation on one table's files, off the async runtime.
-    pub(super) async fn run_on_table_files<T: Send + 'static>(
-        &self,
-        table: &str,
-        work: impl FnOnce(&Folder, &str) -> io::Result<T> + Send + 'static,
-    ) -> io::Result<T> {
-        let table = table.to_owned();
-        self.run_on_folder(move |folder| work(folder, &table)).await
-    }
-
-    /// Runs a blocking operation on the tables' folder, off the async runtime.
-    pub async fn run_on_folder<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&Folder) -> io::Result<T> + Send + 'static,
-    ) -> io::Result<T> {
-        self.ensure_allowed()?;
-        let folder = Arc::clone(&self.folder);
-        let done = self.versions.run_blocking(move || work(&folder)).await;
-        done.unwrap_or_else(|| Err(io::Error::other("the worker is stopping")))
+#[async_trait]
+impl StreamHandler for FileServer {
+    async fn handle_stream(&self, port: &DataService, from: &Peer, _: u8, duplex: Duplex) {
+        let Duplex { tx, mut rx } = duplex;
+        while let Some(request) = rx.recv().await {
+            let Ok(FilesRequest { scope, files }) = protocol::decode_request(&request) else {
+                return;
+            };
+            let copier = port.authorize(from, &scope).and_then(|()| {
+                self.0.get(&scope).ok_or_else(|| format!("{scope} has no files").into())
+            });
+            for wanted in files {
+                let is_sent = match &copier {
+                    Ok(copier) => copier.send(wanted, &tx).await,
+                    Err(error) => {
+                        tx.send(FilePart::Refused(error.0.clone()).encode()).await.is_ok()
+                    }
+                };
+                if !is_sent {
+                    return;
+                }
+            }
+        }
     }
 }
 

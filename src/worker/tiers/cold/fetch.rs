@@ -15,57 +15,46 @@ mod ranks;
 mod requests;
 mod survey;
 
-use super::copier::Copier;
 use super::import::{BatchImportError, ImportJob, ImportJobResult};
+use super::scope::ColdScope;
 use super::versions::ImportRecord;
 use crate::ingest::model::Source;
-use crate::scope::job::Job;
 use crate::storage::fenced_log::fence::Sink;
 use crate::storage::fenced_log::store::StoreError;
+use crate::supervisor::Job;
 use crate::tiers::context::TierContext;
 use crate::tiers::ledger::Ledger;
 use crate::tiers::sources::ScopeSources;
-use cryptorun_archive::delta::version::ImportNote;
+use cryptorun_archive::delta::note::{ImportNote, VersionNote};
 use cryptorun_archive::fetch::{FetchKind, FetchPlan, FetchState, FetchStatus};
 use cryptorun_archive::imports::{ImportKind, ImportPhase};
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::types::time::Millis;
 use cryptorun_platform::lock;
 use progress::Progress;
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use survey::Survey;
-use tokio::sync::Notify;
 
 /// The key of the look-back among the running fetches, whose other keys are import ids.
 const LOOKBACK: &str = "";
 /// More missed trades than this delay a requested fetch noticeably.
 const BACKLOG_TRADES_MIN: u64 = 50_000;
 
-/// The link between the API and the holder's job.
-#[derive(Default)]
-pub struct FetchBoard {
-    /// The progress of each running fetch, as of the last round.
-    running: Mutex<BTreeMap<String, FetchStatus>>,
-    /// Wakes the job after a request.
-    requested: Notify,
-}
-
 /// The parts of a cold scope that fetches use.
 pub struct FetchScope {
     pub sink: Sink,
     pub session: Arc<SessionState>,
-    pub copier: Arc<Copier>,
+    pub cold: Arc<ColdScope>,
     pub ledger: Arc<Ledger>,
     pub sources: ScopeSources,
 }
 
 /// Returns the job that carries out the scope's fetches while this worker holds its lease.
-pub(super) fn job(context: &TierContext<'_>, copier: Arc<Copier>) -> (&'static str, Job) {
+pub(super) fn job(context: &TierContext<'_>, cold: Arc<ColdScope>) -> (&'static str, Job) {
     let scope = FetchScope {
         sink: context.sink.clone(),
         session: Arc::clone(context.session),
-        copier,
+        cold,
         ledger: Arc::clone(context.hot.ledger()),
         sources: context.sources.clone(),
     };
@@ -75,7 +64,7 @@ pub(super) fn job(context: &TierContext<'_>, copier: Arc<Copier>) -> (&'static s
         client: Arc::clone(context.client),
         random: Arc::clone(&context.platform.random),
     };
-    crate::scope::job::job("fetch", |stop| async move {
+    crate::supervisor::job("fetch", |stop| async move {
         stop.run_until_cancelled(holder.run()).await;
     })
 }
@@ -85,7 +74,7 @@ impl FetchScope {
     /// examined the look-back yet.
     pub async fn list(&self) -> Result<Option<Vec<FetchStatus>>, StoreError> {
         let (records, mut all) = (self.records().await?, Vec::new());
-        let running = lock(&self.copier.fetches.running).clone();
+        let running = lock(&self.cold.fetches.running).clone();
         let missing =
             |it: &Source| self.ledger.overdue_ids(it).without(&self.ledger.lost(it)).count();
         let trades_left: u64 = self.sources.current().iter().map(missing).sum();
@@ -125,21 +114,22 @@ impl FetchScope {
         Ok(FetchStatus { state: FetchState::Planned, ..status })
     }
 
-    /// Stores the start or the end of a fetch, and returns once a second region has it.
-    pub async fn write_note(&self, note: ImportNote) -> Result<(), BatchImportError> {
-        let is_lookback = note.kind == Some(ImportKind::Lookback);
+    /// Stores a note without rows, and returns once a second region has it.
+    pub async fn write_note(&self, note: impl Into<VersionNote>) -> Result<(), BatchImportError> {
+        let note = note.into();
+        let is_lookback = note.import().is_some_and(|it| it.kind == Some(ImportKind::Lookback));
         let written = self.submit(ImportJob::Note(note)).await;
         if is_lookback {
             // The last status may be that of the look-back before it was reverted.
-            lock(&self.copier.fetches.running).remove(LOOKBACK);
+            lock(&self.cold.fetches.running).remove(LOOKBACK);
         }
-        self.copier.fetches.requested.notify_one();
+        self.cold.fetches.requested.notify_one();
         written.map(drop)
     }
 
     /// Returns the scope's imports, newest first.
     pub async fn records(&self) -> Result<Vec<ImportRecord>, StoreError> {
-        self.copier.versions.run_query(|store| store.import_records()).await
+        self.cold.versions.run_query(|store| store.import_records()).await
     }
 
     pub fn lookback(&self) -> Option<Millis> {
@@ -148,7 +138,7 @@ impl FetchScope {
 
     /// Submits a job of a fetch that already has its audit entry.
     async fn submit(&self, job: ImportJob) -> Result<ImportJobResult, BatchImportError> {
-        self.copier.submit(&self.sink, &self.session, job, async || Ok(())).await
+        self.cold.submit(&self.sink, &self.session, job, async || Ok(())).await
     }
 }
 

@@ -542,7 +542,7 @@ pub(super) fn hash_and_len(of: impl Read) -> io::Result<(Hash, u64)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tiers::cold::checkpoints::RETAINED_CHECKPOINT_INTERVAL;
+    use crate::tiers::cold::RETAINED_CHECKPOINT_INTERVAL;
     use crate::tiers::cold::tests::{data_file as file, empty_version};
     use cryptorun_archive::delta::checkpoint;
     use cryptorun_archive::delta::version::Version;

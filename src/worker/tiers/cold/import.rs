@@ -1,16 +1,12 @@
-//! Passes import and revert jobs from the API to the table writer, and waits until two regions have the result.
+//! Passes import and revert jobs from the API to the table writer.
 
-use crate::storage::fenced_log::fence::Sink;
-use crate::tiers::cold::copier::Copier;
-use crate::tiers::cold::last_replicated_seq;
-use crate::tiers::cold::writer::WriterError;
-use cryptorun_archive::delta::version::ImportNote;
+use crate::tiers::cold::errors::WriterError;
+use cryptorun_archive::delta::note::{ImportNote, VersionNote};
 use cryptorun_archive::import::batch::Group;
 use cryptorun_archive::import::candle_batch::{CandleGroup, InvalidCandles};
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::tables::candles::CandleOrigin;
 use cryptorun_client::session::state::SessionState;
-use cryptorun_core::controller::directive::DirectivePeer;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::ImportedRows;
 use cryptorun_platform::lock;
@@ -18,16 +14,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot, watch};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 /// Maximum number of jobs queued for the writer.
 const QUEUED_JOBS_MAX: usize = 4;
 /// How many recent imports and reverts are remembered, to avoid duplicate audit entries and to show them as running.
 const REMEMBERED_IMPORTS_MAX: usize = 64;
-/// How often a waiting job checks the lease, which can expire without a notification.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a job waits for a second region. Must be shorter than the API's request timeout.
-const REPLICATION_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long a batch waits for the one before it, which may still be on its way.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(25);
 
@@ -80,8 +72,8 @@ pub enum ImportJob {
     /// A batch of trades.
     Batch(ImportBatch),
     Candles(CandleBatch),
-    /// Records an import's start, end or plan, without rows.
-    Note(ImportNote),
+    /// Records an import's start, end or plan, or a decision about a price break.
+    Note(VersionNote),
     /// One step of removing an import's rows.
     Revert(ImportNote),
     /// One step of rebuilding the candles of imported trades.
@@ -93,14 +85,13 @@ impl ImportJob {
     pub(super) fn note(&self) -> Option<&ImportNote> {
         match self {
             Self::Batch(batch) => Some(&batch.note),
-            Self::Candles(CandleBatch { note, .. }) | Self::Note(note) | Self::Revert(note) => {
-                Some(note)
-            }
+            Self::Candles(CandleBatch { note, .. }) | Self::Revert(note) => Some(note),
+            Self::Note(note) => note.import(),
             Self::Rebuild => None,
         }
     }
 
-    fn is_dry_run(&self) -> bool {
+    pub(super) fn is_dry_run(&self) -> bool {
         matches!(
             self,
             Self::Batch(ImportBatch { is_dry_run: true, .. })
@@ -109,7 +100,7 @@ impl ImportJob {
     }
 
     /// Refuses invalid candles.
-    fn validate(&self, session: &SessionState) -> Result<(), BatchImportError> {
+    pub(super) fn validate(&self, session: &SessionState) -> Result<(), BatchImportError> {
         let (Self::Candles(batch), now_us) = (self, session.cluster_time().0 * 1000) else {
             return Ok(());
         };
@@ -207,12 +198,16 @@ impl ImportQueue {
         lock(&self.recently_active).iter().find(|it| it.0 == id).map(|it| it.1)
     }
 
-    fn record_job(&self, id: &str, at: WallTime) {
+    pub(super) fn record_job(&self, id: &str, at: WallTime) {
         remember(&mut lock(&self.recently_active), id, at);
     }
 
     /// Waits until `number` is the last batch of the import `id` that was written.
-    async fn wait_for_batch(&self, id: &str, number: u64) -> Result<(), BatchImportError> {
+    pub(super) async fn wait_for_batch(
+        &self,
+        id: &str,
+        number: u64,
+    ) -> Result<(), BatchImportError> {
         let mut last = self.last_batches.subscribe();
         let is_written = last.wait_for(|all| all.iter().any(|it| (&*it.0, it.1) == (id, number)));
         timeout(ORDER_TIMEOUT, is_written)
@@ -221,12 +216,12 @@ impl ImportQueue {
             .map_err(|_| BatchImportError::OutOfOrder(number))
     }
 
-    fn record_batch(&self, id: &str, number: u64) {
+    pub(super) fn record_batch(&self, id: &str, number: u64) {
         self.last_batches.send_modify(|all| remember(all, id, number));
     }
 
     /// Runs `audit`, unless this user's import or revert already has an audit entry.
-    async fn audit_once(
+    pub(super) async fn audit_once(
         &self,
         note: Option<&ImportNote>,
         audit: impl AsyncFnOnce() -> Result<(), BatchImportError>,
@@ -248,72 +243,4 @@ fn remember<T>(recent: &mut VecDeque<(String, T)>, id: &str, value: T) {
     recent.retain(|it| it.0 != id);
     recent.push_front((id.to_owned(), value));
     recent.truncate(REMEMBERED_IMPORTS_MAX);
-}
-
-impl Copier {
-    /// Submits a job to the writer, and returns once a second region has the result. `audit` runs before any change.
-    pub async fn submit(
-        &self,
-        sink: &Sink,
-        session: &SessionState,
-        work: ImportJob,
-        audit: impl AsyncFnOnce() -> Result<(), BatchImportError>,
-    ) -> Result<ImportJobResult, BatchImportError> {
-        self.submit_in_order(sink, session, work, BatchOrder::default(), audit).await
-    }
-
-    /// Works like [`Self::submit`], for a batch that may have to wait for the one before it.
-    pub async fn submit_in_order(
-        &self,
-        sink: &Sink,
-        session: &SessionState,
-        work: ImportJob,
-        order: BatchOrder<'_>,
-        audit: impl AsyncFnOnce() -> Result<(), BatchImportError>,
-    ) -> Result<ImportJobResult, BatchImportError> {
-        if let Some(number) = order.after {
-            self.imports.wait_for_batch(order.import, number).await?;
-        }
-        let token = session.holds(&self.scope).map(|held| held.token);
-        let writes =
-            || token.is_some() && session.holds(&self.scope).map(|held| held.token) == token;
-        work.validate(session)?;
-        let is_dry = work.is_dry_run();
-        let (own, directive) = (sink.region(), session.directive(&self.scope));
-        let reaches = |peer: &DirectivePeer| {
-            peer.region != *own && self.regions.is_reachable(&self.scope, &peer.region)
-        };
-        let directive = directive.filter(|it| it.has_other_members(own));
-        if !is_dry && directive.is_some_and(|it| !it.peers.iter().any(reaches)) {
-            return Err(BatchImportError::NotReplicated);
-        }
-        if !is_dry && !matches!(work, ImportJob::Rebuild) {
-            self.imports.audit_once(work.note(), audit).await?;
-            work.note()
-                .iter()
-                .for_each(|it| self.imports.record_job(&it.id, session.cluster_time()));
-        }
-        let (answer, mut answered) = oneshot::channel();
-        self.imports.add(work, answer)?;
-        let reply = loop {
-            match timeout(POLL_INTERVAL, &mut answered).await {
-                Ok(reply) => break reply.map_err(|_| BatchImportError::NotWriter)??,
-                Err(_) if writes() => {}
-                Err(_) => return Err(BatchImportError::NotWriter),
-            }
-        };
-        order.number.into_iter().for_each(|number| self.imports.record_batch(order.import, number));
-        let (end, mut views) = (sink.view().end.seq, sink.watch());
-        let deadline = Instant::now() + REPLICATION_TIMEOUT;
-        while !is_dry && last_replicated_seq(sink, session) < end {
-            if Instant::now() > deadline {
-                return Err(BatchImportError::NotReplicated);
-            }
-            if !writes() {
-                return Err(BatchImportError::NotWriter);
-            }
-            let _ = timeout(POLL_INTERVAL, views.changed()).await;
-        }
-        Ok(reply)
-    }
 }

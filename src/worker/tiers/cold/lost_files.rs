@@ -3,15 +3,11 @@
 //! The next version omits those files, so that the rest of the table stays readable and writable.
 
 use crate::storage::fenced_log::store::StoreError;
-use crate::tiers::cold::copier::Copier;
 use crate::tiers::cold::replica::TableReplica;
 use crate::tiers::cold::transfer::FilePart;
 use cryptorun_archive::delta::version::DataFile;
 use cryptorun_core::types::region::RegionName;
-use cryptorun_platform::lock;
 use cryptorun_platform::net::CallError;
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -37,27 +33,11 @@ pub enum MarkLostError {
     Folder(#[from] std::io::Error),
 }
 
-/// Files that are marked as lost but not yet removed by a version, by table.
-#[derive(Default)]
-pub struct PendingLosses(Mutex<BTreeMap<String, BTreeSet<DataFile>>>);
-
-impl PendingLosses {
-    pub fn add(&self, table: &str, file: DataFile) {
-        lock(&self.0).entry(table.to_owned()).or_default().insert(file);
-    }
-
-    /// Forgets the files that are marked as lost but not yet removed. Called when this worker stops writing; the files
-    /// must then be reported again to the next lease holder.
-    pub fn clear(&self) {
-        lock(&self.0).clear();
-    }
-}
-
 impl TableReplica {
     /// Returns a file and its table, if a version has already given the file up.
     pub async fn marked_lost(&self, path: &str) -> Result<Option<(String, DataFile)>, StoreError> {
         let Some(wanted) = DataFile::from_path(path) else { return Ok(None) };
-        let found = self.copier.versions.run_query(move |store| {
+        let found = self.cold.versions.run_query(move |store| {
             for table in store.tables()? {
                 let mut lost = store.lost_files_of(&table, &wanted.date)?.into_iter();
                 if let Some(kept) = lost.find(|it| it.file.hash == wanted.hash) {
@@ -69,15 +49,15 @@ impl TableReplica {
         found.await
     }
 
-    /// Confirms that no region has the file at `path`, relative to its table. [`PendingLosses::add`] then marks it as
+    /// Confirms that no region has the file at `path`, relative to its table. [`super::scope::PendingLosses::add`] then marks it as
     /// lost.
     ///
     /// # Errors
     /// Fails if any region has the file or may have it.
     pub async fn confirm_lost(&self, path: &str) -> Result<(String, DataFile), MarkLostError> {
-        let copier = &self.copier;
+        let cold = &self.cold;
         let of = path.to_owned();
-        let found = copier.versions.run_query(move |store| {
+        let found = cold.versions.run_query(move |store| {
             for table in store.tables()? {
                 let live = store.live_files(&table)?.into_iter().map(|kept| kept.file);
                 if let Some(file) = live.into_iter().find(|file| file.path() == of) {
@@ -88,7 +68,7 @@ impl TableReplica {
         });
         let (table, file) = found.await?.ok_or_else(|| MarkLostError::Unknown(path.to_owned()))?;
         let wanted = file.clone();
-        if copier
+        if cold
             .run_on_table_files(&table, move |folder, table| folder.has_file(table, &wanted))
             .await?
         {
@@ -122,19 +102,5 @@ impl TableReplica {
                 result => return result,
             }
         }
-    }
-}
-
-impl Copier {
-    /// Returns the lost files that the table's next version must remove, and forgets those that are already removed.
-    pub async fn pending_lost_files(&self, table: &str) -> Result<Vec<DataFile>, StoreError> {
-        if lock(&self.pending_losses.0).values().all(BTreeSet::is_empty) {
-            return Ok(Vec::new());
-        }
-        let live = BTreeSet::from_iter(self.live_files(table).await?);
-        let mut all = lock(&self.pending_losses.0);
-        let Some(files) = all.get_mut(table) else { return Ok(Vec::new()) };
-        files.retain(|file| live.contains(file));
-        Ok(files.iter().cloned().collect())
     }
 }

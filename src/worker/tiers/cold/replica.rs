@@ -20,8 +20,11 @@ pub use log_scrub::LogScrubDepth;
 use crate::storage::fenced_log::fence::Sink;
 use crate::storage::fenced_log::store::StoreError;
 use crate::storage::findings::StoredPart;
-use crate::tiers::cold::copier::{Copier, CopyError, MissingFile};
+use crate::supervisor::BackgroundTask;
+use crate::tiers::cold::copier::Copier;
+use crate::tiers::cold::errors::{CopyError, MissingFile};
 use crate::tiers::cold::folder::Folder;
+use crate::tiers::cold::scope::ColdScope;
 use crate::tiers::cold::storage::MAX_CONCURRENT_REQUESTS;
 use crate::tiers::cold::versions::{RetainedRange, TableFile, VersionEntry, VersionStore};
 use cryptorun_archive::delta::version::DataFile;
@@ -38,7 +41,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use survivors::Survivors;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 /// The number of versions or files processed in one batch.
@@ -124,6 +127,7 @@ impl Inventory {
 
 pub struct TableReplica {
     sink: Sink,
+    pub cold: Arc<ColdScope>,
     pub copier: Arc<Copier>,
     session: Arc<SessionState>,
     clock: Arc<dyn Clock>,
@@ -140,6 +144,7 @@ pub struct TableReplica {
     entries_skipped_below: Mutex<BTreeMap<String, u64>>,
     /// For each table that has been searched, the published versions that the store lacks.
     survivors: Mutex<BTreeMap<String, Option<Survivors>>>,
+    published_to: Mutex<Option<WallTime>>,
     pub damage: DamageLog,
 }
 
@@ -155,7 +160,9 @@ impl TableReplica {
             Default::default();
         let damage = DamageLog::new(sink.scope().clone(), Arc::clone(&clock), scan_interval);
         Self {
+            published_to: Mutex::new(sink.view().proofs.newest()),
             sink,
+            cold: Arc::clone(&copier.cold),
             copier,
             session,
             clock,
@@ -176,35 +183,56 @@ impl TableReplica {
     }
 
     async fn publish_and_scan_loop(&self, stop: &CancellationToken) {
-        let mut changes = self.sink.watch();
+        let (mut changes, tasks) = (self.sink.watch(), &self.cold.tasks);
         let mut next = Instant::now();
         loop {
             // A change during a scan or a publication stays unseen, so that it is published next.
-            let done = tokio::select! {
-                () = tokio::time::sleep_until(next) => {
-                    let found = self.scan(ScanOptions::default()).await;
-                    let lacks = self.inventory().values().any(|table| table.missing + table.versions_ahead_of_store > 0);
-                    next = Instant::now() + if lacks { self.scan_interval.min(MISSING_FILE_RETRY_INTERVAL) } else { self.scan_interval };
-                    match found {
-                        Ok(_) if !lacks => self.clean().await,
-                        found => found.map(drop),
-                    }
-                }
-                () = self.damage.wait_for_rescan_request() => {
-                    next = Instant::now();
-                    Ok(())
-                }
-                _ = changes.changed() => self.publish().await.map(|has_gaps| {
-                    if has_gaps {
+            let retry = tasks.retry_delay(BackgroundTask::Publishing);
+            let is_due =
+                async { _ = timeout(retry.unwrap_or(Duration::MAX), changes.changed()).await };
+            tokio::select! {
+                () = tokio::time::sleep_until(next) => next = self.scan_and_clean().await,
+                () = self.damage.wait_for_rescan_request() => next = Instant::now(),
+                () = is_due => {
+                    // The check `files` reports the files that no region supplies.
+                    let published = self.publish().await.or_else(|error| match error {
+                        ReplicaError::Missing(_) => Ok(false),
+                        error => Err(error),
+                    });
+                    if tasks.record(BackgroundTask::Publishing, published) == Some(true) {
                         next = Instant::now();
                     }
-                }),
+                }
                 () = stop.cancelled() => return,
-            };
-            if let Err(error) = done {
-                tracing::warn!(scope = %self.sink.scope(), %error, "cannot publish all table versions");
             }
         }
+    }
+
+    /// Returns the time of the next scan.
+    async fn scan_and_clean(&self) -> Instant {
+        let is_lacking = || {
+            self.inventory().values().any(|table| table.missing + table.versions_ahead_of_store > 0)
+        };
+        let done = match self.scan(ScanOptions::default()).await {
+            Ok(_) if !is_lacking() => self.clean().await,
+            found => found.map(drop),
+        };
+        self.cold.tasks.record(BackgroundTask::FileScan, done);
+        let retry = self
+            .cold
+            .tasks
+            .retry_delay(BackgroundTask::FileScan)
+            .or(is_lacking().then_some(MISSING_FILE_RETRY_INTERVAL));
+        Instant::now() + self.scan_interval.min(retry.unwrap_or(Duration::MAX))
+    }
+
+    /// Returns the time up to which the versions that readers can open are proven. If this process has published none,
+    /// that is the time which the log had when it was first seen.
+    pub fn published_to(&self) -> Option<WallTime> {
+        let (mut published_to, logged) =
+            (lock(&self.published_to), self.sink.view().proofs.newest());
+        *published_to = published_to.or(logged).min(logged);
+        *published_to
     }
 
     /// Returns each table's state as of the last scan.
@@ -230,7 +258,7 @@ impl TableReplica {
         let _one = self.scan_lock.lock().await;
         blocking_files.extend(self.repair_unreplicated_files().await?);
         let (published, mut found, begun) = (self.inventory(), BTreeMap::new(), Instant::now());
-        for table in self.copier.versions.run_query(|store| store.tables()).await? {
+        for table in self.cold.versions.run_query(|store| store.tables()).await? {
             let (first, day) = options.from.clone().unwrap_or_default();
             if table < first {
                 continue;
@@ -238,7 +266,7 @@ impl TableReplica {
             let day = if table == first { day } else { String::new() };
             let saved = published.get(&table).cloned().unwrap_or_default();
             let at = until.unwrap_or(WallTime(u64::MAX));
-            let snapshot = self.copier.query_table(&table, move |store, table| {
+            let snapshot = self.cold.query_table(&table, move |store, table| {
                 let (now, last) = (store.last_at(table, saved.versions, at)?, store.last(table)?);
                 let Some((now, last)) = now.zip(last) else { return Ok(None) };
                 let retention = store.retained_range(&last, last.version.at)?;
@@ -385,7 +413,7 @@ impl TableReplica {
                 page.to_vec(),
             );
             let lacks = move |folder: &Folder, table: &str| check(folder, table, page);
-            missing.extend(self.copier.run_on_table_files(table, lacks).await?);
+            missing.extend(self.cold.run_on_table_files(table, lacks).await?);
             let bytes: u64 = missing.iter().map(|file| file.bytes).sum();
             if missing.len() >= PAGE_SIZE || bytes >= FETCH_BATCH_BYTES {
                 self.fetch_and_count(table, std::mem::take(&mut missing), now).await;
@@ -409,7 +437,7 @@ impl TableReplica {
         }
         // Only a missing file of the latest version counts as damage. A region that was far behind may not have fetched
         // the replaced files yet.
-        let live = BTreeSet::from_iter(self.copier.live_files(table).await.unwrap_or_default());
+        let live = BTreeSet::from_iter(self.cold.live_files(table).await.unwrap_or_default());
         for file in files.iter().filter(|file| live.contains(file)) {
             self.damage.record_damage(table, file);
         }
@@ -437,7 +465,7 @@ impl TableReplica {
         from: u64,
         upto: u64,
     ) -> Result<Vec<VersionEntry>, StoreError> {
-        self.copier
+        self.cold
             .query_table(table, move |store, table| store.versions(table, from, upto, PAGE_SIZE))
             .await
     }
@@ -446,7 +474,7 @@ impl TableReplica {
         let read =
             move |store: &VersionStore, table: &str| store.versions(table, number, u64::MAX, 1);
         Ok(self
-            .copier
+            .cold
             .query_table(table, read)
             .await?
             .pop()

@@ -16,9 +16,10 @@
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
 use crate::tiers::cold::closed::WarmLogProgress;
-use crate::tiers::cold::copier::{Copier, MissingFile};
+use crate::tiers::cold::copier::Copier;
+use crate::tiers::cold::errors::MissingFile;
+use crate::tiers::cold::errors::WriterError;
 use crate::tiers::cold::versions::IdsBySource;
-use crate::tiers::cold::writer::WriterError;
 use crate::tiers::cold::{CANDLES, partition_date};
 use cryptorun_archive::delta::version::DataFile;
 use cryptorun_archive::file::input::InputFile;
@@ -70,13 +71,14 @@ impl Rollup {
         imported: &IdsBySource,
         copier: &Copier,
     ) -> Result<RollupOutput, WriterError> {
+        let cold = &copier.cold;
         let (days, complete_minutes) = self.plan(minutes, progress, imported);
         let mut summed = RollupOutput { complete_minutes, ..RollupOutput::default() };
         for (number, mut work) in days {
             let date = partition_date(WallTime(number * MINUTES_PER_DAY * MINUTE_US / 1_000));
             let (from_us, to_us) =
                 (work.read_range.start * MINUTE_US, work.read_range.end * MINUTE_US);
-            let files = copier.versions.run_query(move |store| {
+            let files = cold.versions.run_query(move |store| {
                 Ok((store.live_files_of(CANDLES, &date)?, store.lost_files_of(CANDLES, &date)?))
             });
             let (files, lost) = files.await?;
@@ -86,9 +88,9 @@ impl Rollup {
             let files: Vec<_> = files.collect();
             let needed = files.iter().map(|file| MissingFile::new(CANDLES, file.clone()));
             copier.fetch_missing(needed.collect(), None).await?;
-            let folder = Arc::clone(&copier.folder);
+            let folder = Arc::clone(&cold.folder);
             let sum = move || work.aggregate(folder.open_verified(CANDLES, &files)?);
-            let done = copier.versions.run_blocking(sum).await.ok_or(WriterError::Stopped)??;
+            let done = cold.versions.run_blocking(sum).await.ok_or(WriterError::Stopped)??;
             summed.minutes.extend(done.minutes);
             summed.longer_candles.extend(done.longer_candles);
         }

@@ -4,7 +4,7 @@
 //! has no row.
 
 use crate::ingest::model::{BookLevel, IdRange, Quote, Source};
-use crate::scope::job::{Job, job};
+use crate::supervisor::{Job, job};
 use crate::tiers::cold::to_table_scale;
 use crate::tiers::cold::versions::IdsBySource;
 use crate::tiers::context::TierContext;

@@ -131,7 +131,9 @@ impl Storage for DiskStorage {
 
     fn len(&self, name: &str) -> io::Result<Option<u64>> {
         let path = self.root.join(name);
-        let bytes = none_if_not_found(self.disk.file_info(&path))?.map(|info| info.bytes);
+        let bytes = none_if_not_found(self.disk.file_info(&path))
+            .map_err(naming(name))?
+            .map(|info| info.bytes);
         // A caller that finds the file will not write it again, so make it durable first.
         if bytes.is_some()
             && path.parent().is_some_and(|it| lock(&self.unsynced_folders).contains(it))
@@ -142,10 +144,10 @@ impl Storage for DiskStorage {
     }
 
     fn read(&self, name: &str, from: u64, max: usize) -> io::Result<Vec<u8>> {
-        let file = self.disk.open(&self.root.join(name), OpenMode::Read)?;
+        let file = self.disk.open(&self.root.join(name), OpenMode::Read).map_err(naming(name))?;
         let rest = usize::try_from(file.len()?.saturating_sub(from)).unwrap_or(usize::MAX);
         let mut bytes = vec![0; rest.min(max)];
-        let count = file.read_at(&mut bytes, from)?;
+        let count = file.read_at(&mut bytes, from).map_err(naming(name))?;
         bytes.truncate(count);
         Ok(bytes)
     }
@@ -154,7 +156,10 @@ impl Storage for DiskStorage {
         let (mut files, mut folders) = (Vec::new(), vec![folder.to_owned()]);
         while let Some(folder) = folders.pop() {
             let dir = self.root.join(&folder);
-            for name in none_if_not_found(self.disk.list(&dir))?.unwrap_or_default() {
+            for name in none_if_not_found(self.disk.list(&dir))
+                .map_err(naming(&folder))?
+                .unwrap_or_default()
+            {
                 // The file may have been removed since it was listed.
                 let Some(info) = none_if_not_found(self.disk.file_info(&dir.join(&name)))? else {
                     continue;
@@ -192,10 +197,15 @@ impl Storage for DiskStorage {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        none_if_not_found(self.disk.remove(&self.root.join(name))).map(drop)
+        none_if_not_found(self.disk.remove(&self.root.join(name))).map(drop).map_err(naming(name))
     }
 
     fn close(&self) {}
+}
+
+/// Adds an object's name to an error, and keeps the error's kind.
+fn naming(name: &str) -> impl Fn(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("{name}: {error}"))
 }
 
 /// Returns the host's file system, without a root prefix.

@@ -8,12 +8,15 @@ mod imports;
 mod survivors;
 
 use super::closed::ClosedCandles;
-use super::copier::{Copier, MissingFile};
+use super::copier::Copier;
+use super::copier::FileServer;
+use super::errors::MissingFile;
 use super::folder::Folder;
 use super::lost_files::MarkLostError;
 use super::replica::{ScanOptions, TableReplica};
+use super::scope::ColdScope;
 use super::storage::{DiskStorage, host_disk};
-use super::transfer::{FILES_STREAM_KIND, FilePart, FileServer};
+use super::transfer::{FILES_STREAM_KIND, FilePart};
 use super::versions::{self, SharedVersionStore, VersionEntry};
 use super::writer::TableWriter;
 use super::*;
@@ -121,6 +124,7 @@ struct Site {
     folder: TempDir,
     clock: Arc<ManualClock>,
     sink: Sink,
+    cold: Arc<ColdScope>,
     copier: Arc<Copier>,
     replica: Arc<TableReplica>,
     session: Arc<SessionState>,
@@ -176,13 +180,14 @@ fn site(region: &'static str, other: &'static str) -> Site {
     let disk = DiskStorage::new(host_disk(), folder.path().to_owned());
     let disk = Box::new(FailingStorage { disk, left: writes_left.clone() });
     let tables = Arc::new(Folder::with_storage(folder.path(), disk).unwrap());
-    let copier = Arc::new(Copier::new(cold_scope(), tables, versions, regions));
+    let cold = Arc::new(ColdScope::new(cold_scope(), tables, versions, regions));
+    let copier = Copier::new(Arc::clone(&cold), None);
     let replica = replica(&sink, &copier, &session, &clock);
     let usual = EventLogSettings::new("queue", Owner([7; 16]));
     let settings = EventLogSettings { segment_bytes: 64 << 10, ..usual };
     let event_log =
         EventLog::open(clock.clone(), platform.disk, settings, Arc::new(driver)).unwrap();
-    Site { folder, clock, sink, copier, replica, session, event_log, peer_link, writes_left }
+    Site { folder, clock, sink, cold, copier, replica, session, event_log, peer_link, writes_left }
 }
 
 fn replica(
@@ -199,7 +204,7 @@ impl TableReplica {
     /// Marks a file as lost, as the API does, but without an audit entry.
     async fn mark_lost(&self, path: &str) -> Result<(String, DataFile), MarkLostError> {
         let (table, file) = self.confirm_lost(path).await?;
-        self.copier.pending_losses.add(&table, file.clone());
+        self.cold.pending_losses.add(&table, file.clone());
         Ok((table, file))
     }
 }
@@ -232,7 +237,7 @@ impl Site {
 
     fn follower(&self) -> Follower {
         let blobs = Some(self.copier.clone() as Arc<dyn BlobCopier>);
-        Follower::new(self.sink.clone(), self.copier.regions.clone(), blobs)
+        Follower::new(self.sink.clone(), self.cold.regions.clone(), blobs)
     }
 
     /// Returns the data service that the region `other` connects to.
@@ -306,14 +311,14 @@ impl Site {
 
     /// Returns the files in the latest version of `trades`.
     async fn live_files(&self) -> Vec<DataFile> {
-        self.copier.live_files(TRADES).await.unwrap()
+        self.cold.live_files(TRADES).await.unwrap()
     }
 
     /// Returns the ids of all trades in the latest version.
     async fn trade_ids(&self) -> Vec<u64> {
         let mut ids = Vec::new();
         for file in self.live_files().await {
-            let trades = self.copier.read_trades(TRADES, &file).await.unwrap();
+            let trades = self.cold.read_trades(TRADES, &file).await.unwrap();
             ids.extend(trades.iter().map(|trade| trade.id));
         }
         ids
@@ -348,8 +353,20 @@ pub(crate) fn data_file(content: &[u8]) -> DataFile {
 
 /// Returns a version of the first epoch that changes nothing.
 pub(crate) fn empty_version(number: u64, at: WallTime, previous_hash: Hash) -> Version {
-    let (settings, files, replaced, ids, notes) = Default::default();
-    Version { number, at, token: token(1), previous_hash, settings, files, replaced, ids, notes }
+    let (settings, files, replaced, ids, note, disowned, clock_offset_ms) = Default::default();
+    Version {
+        number,
+        at,
+        token: token(1),
+        previous_hash,
+        settings,
+        files,
+        replaced,
+        ids,
+        note,
+        disowned,
+        clock_offset_ms,
+    }
 }
 
 /// Returns a region without peers, in its first epoch.
@@ -523,7 +540,7 @@ async fn file_marked_lost_is_omitted_from_later_versions() {
 async fn compacted_inputs_are_deleted_after_retention_and_replication() {
     let (east, west, mut writer, mut follower) = two_regions().await;
     let sites = [&east, &west];
-    let versions = checkpoints::CHECKPOINT_INTERVAL;
+    let versions = super::CHECKPOINT_INTERVAL;
     for id in 0..versions {
         east.ingest_trades(100 + id..101 + id).await; // All trades are after midnight.
         assert_eq!(east.commit(&mut writer).await, 1);
@@ -541,7 +558,7 @@ async fn compacted_inputs_are_deleted_after_retention_and_replication() {
         let found = site.replica.inventory()[TRADES].clone();
         assert_eq!((found.files, found.rows), (1, versions));
         assert_eq!(site.files().len() as u64, versions + 1, "replaced files stay readable");
-        assert!(site.copier.folder.has_checkpoint(TRADES, versions));
+        assert!(site.cold.folder.has_checkpoint(TRADES, versions));
     }
 
     // A damaged or lost checkpoint is regenerated, identically in each region.
@@ -573,7 +590,7 @@ async fn compacted_inputs_are_deleted_after_retention_and_replication() {
         replaced.len() + 1,
         "if every file is old, the storage's clock may be behind"
     );
-    let live = east.copier.live_files(TRADES).await.unwrap().remove(0).path();
+    let live = east.cold.live_files(TRADES).await.unwrap().remove(0).path();
     let live = std::fs::File::open(east.folder.path().join(TRADES).join(live)).unwrap();
     live.set_modified(std::time::UNIX_EPOCH + Duration::from_millis(east.clock.wall().0)).unwrap();
     east.replica.clean().await.unwrap();
@@ -597,7 +614,7 @@ async fn compacted_inputs_are_deleted_after_retention_and_replication() {
         assert_eq!(site.trade_ids().await.len() as u64, versions + 1);
     }
     let entries =
-        east.copier.versions.run_query(|store| store.versions(TRADES, 0, u64::MAX, 99)).await;
+        east.cold.versions.run_query(|store| store.versions(TRADES, 0, u64::MAX, 99)).await;
     let declared = entries.unwrap().into_iter().filter(|entry| entry.version.settings.is_some());
     assert_eq!(declared.count(), 1, "the table is described once");
     let [a, b] = sites.map(|site| site.replica.inventory()[TRADES].clone());
@@ -688,7 +705,7 @@ async fn scan_publishes_whole_log_and_cleanup_prunes_expired_entries() {
         previous = entry.head();
         entry
     };
-    let row_count = checkpoints::RETAINED_CHECKPOINT_INTERVAL + 40;
+    let row_count = super::RETAINED_CHECKPOINT_INTERVAL + 40;
     let begun = site.clock.wall();
     for first in (0..row_count).step_by(40) {
         let numbers = first..row_count.min(first + 40);
@@ -696,7 +713,7 @@ async fn scan_publishes_whole_log_and_cleanup_prunes_expired_entries() {
         let (rows, row_count) = (rows.flatten().collect(), numbers.count() as u32);
         site.write(PendingWrite { rows, row_count, ..PendingWrite::default() }).await;
     }
-    let log = || site.copier.folder.entry_lengths(TRADES).unwrap();
+    let log = || site.cold.folder.entry_lengths(TRADES).unwrap();
     assert_eq!(site.scan_counts(false).await, (row_count, 0, 0));
     assert!(log().into_keys().eq(0..row_count));
 
@@ -706,9 +723,9 @@ async fn scan_publishes_whole_log_and_cleanup_prunes_expired_entries() {
     for read in [false, true] {
         assert_eq!(site.scan_counts(read).await, (row_count + 1, 0, 0));
         site.replica.clean().await.unwrap();
-        assert!(log().into_keys().eq(checkpoints::RETAINED_CHECKPOINT_INTERVAL..=row_count));
+        assert!(log().into_keys().eq(super::RETAINED_CHECKPOINT_INTERVAL..=row_count));
     }
-    std::fs::remove_file(site.copier.folder.entry_path(TRADES, row_count)).unwrap();
+    std::fs::remove_file(site.cold.folder.entry_path(TRADES, row_count)).unwrap();
     assert_eq!(site.scan_counts(false).await, (row_count + 1, 0, 0));
     assert!(log().contains_key(&row_count), "an entry that was lost is back");
 }

@@ -3,16 +3,9 @@
 //! The client lists files, each with a start offset. The server sends them back to back in that order, so a small file
 //! needs no round trip of its own and a large file can be resumed.
 
-use super::copier::Copier;
-use crate::replication::protocol;
-use crate::replication::server::{DataService, StreamHandler};
-use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_core::model::scope::ScopeId;
-use cryptorun_platform::net::{Duplex, Peer};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
-use std::sync::Arc;
 
 /// The stream kind for file transfers. Must differ from the kinds in `hot/message.rs`.
 pub const FILES_STREAM_KIND: u8 = 13;
@@ -82,35 +75,6 @@ impl FilePart {
             4 => Self::Refused(String::from_utf8_lossy(&body).into_owned()),
             _ => return None,
         })
-    }
-}
-
-/// Serves file transfer streams ([`FILES_STREAM_KIND`]) from each scope's tables.
-pub struct FileServer(pub BTreeMap<ScopeId, Arc<Copier>>);
-
-#[async_trait]
-impl StreamHandler for FileServer {
-    async fn handle_stream(&self, port: &DataService, from: &Peer, _: u8, duplex: Duplex) {
-        let Duplex { tx, mut rx } = duplex;
-        while let Some(request) = rx.recv().await {
-            let Ok(FilesRequest { scope, files }) = protocol::decode_request(&request) else {
-                return;
-            };
-            let copier = port.authorize(from, &scope).and_then(|()| {
-                self.0.get(&scope).ok_or_else(|| format!("{scope} has no files").into())
-            });
-            for wanted in files {
-                let is_sent = match &copier {
-                    Ok(copier) => copier.send(wanted, &tx).await,
-                    Err(error) => {
-                        tx.send(FilePart::Refused(error.0.clone()).encode()).await.is_ok()
-                    }
-                };
-                if !is_sent {
-                    return;
-                }
-            }
-        }
     }
 }
 

@@ -7,6 +7,7 @@ use crate::storage::fenced_log::fence::Sink;
 use crate::storage::fenced_log::store::{Store, StoreError};
 use crate::storage::findings::StoredPart;
 use crate::storage::scrub_pace::{ScrubKey, ScrubPass};
+use crate::supervisor::BackgroundTask;
 use crate::tiers::cold::TRADES;
 use crate::tiers::cold::replica::{LogScrubDepth, ReplicaError, TableReplica};
 use crate::tiers::cold::versions::{
@@ -49,7 +50,7 @@ impl TableValidator {
     async fn published_files(&self) -> Result<Vec<(String, Vec<TableFile>)>, StoreError> {
         let mut tables = Vec::new();
         for (table, published) in self.replica.inventory() {
-            let files = self.replica.copier.query_table(&table, |store, table| {
+            let files = self.replica.cold.query_table(&table, |store, table| {
                 store.verify_files(table).and_then(|()| store.live_files(table))
             });
             let mut files = files.await?;
@@ -64,7 +65,7 @@ impl TableValidator {
     async fn verify(&self, table: &str, files: Vec<DataFile>) -> Result<bool, ReplicaError> {
         let damaged = self
             .replica
-            .copier
+            .cold
             .run_on_table_files(table, |folder, table| folder.find_damaged_files(table, files));
         let is_intact = self.replica.repair(table, damaged.await?).await.is_empty();
         if !is_intact {
@@ -74,7 +75,7 @@ impl TableValidator {
     }
 
     async fn check_files(&self) -> Result<(), ReplicaError> {
-        self.replica.copier.ensure_allowed()?;
+        self.replica.cold.ensure_allowed()?;
         let mut schema = CheckResult::Inconclusive("no small file of trades is here".to_owned());
         let mut lacking = None;
         for (table, files) in self.published_files().await? {
@@ -85,7 +86,7 @@ impl TableValidator {
             if !self.verify(&table, files).await? {
                 lacking = Some(table);
             } else if let Some(file) = newest {
-                schema = match self.replica.copier.read_trades(TRADES, &file).await {
+                schema = match self.replica.cold.read_trades(TRADES, &file).await {
                     Ok(rows) if rows.len() as u64 == file.rows => CheckResult::Pass,
                     Ok(rows) => {
                         let (path, found) = (file.path(), rows.len());
@@ -127,7 +128,7 @@ impl TableValidator {
     /// Compares table heads with other regions. Returns the result, and whether it is inconclusive because a region was
     /// at a different log position.
     async fn compare_heads(&self) -> Result<(CheckResult, bool), StoreError> {
-        let (at, own) = self.replica.copier.versions.run_query(|store| table_heads(store)).await?;
+        let (at, own) = self.replica.cold.versions.run_query(|store| table_heads(store)).await?;
         let (mut differs, mut is_catching_up) = (None, false);
         for region in self.peers.reachable() {
             match self.peers.compare::<TableHeads>(&region, &(), at).await {
@@ -177,34 +178,43 @@ impl Validator for TableValidator {
     async fn scrub(&self, pass: &mut ScrubPass) {
         // The inventory is empty until the first scan has finished.
         tokio::time::sleep(Duration::from_secs(2)).await;
-        if let Err(error) = self.replica.scrub_logs(LogScrubDepth::All, Some(pass)).await {
-            tracing::warn!(scope = %self.peers.scope, %error, "cannot scrub the tables' logs");
+        // A step that fails is repeated, so that the failure is either mended or lasting.
+        let tasks = &self.replica.cold.tasks;
+        while tasks
+            .record(
+                BackgroundTask::FileScrub,
+                self.replica.scrub_logs(LogScrubDepth::All, Some(pass)).await,
+            )
+            .is_none()
+        {
+            tokio::time::sleep(tasks.retry_delay(BackgroundTask::FileScrub).unwrap_or_default())
+                .await;
         }
-        for (table, files) in self.published_files().await.unwrap_or_default() {
+        for (table, files) in
+            tasks.retry(BackgroundTask::FileScrub, || self.published_files()).await
+        {
             for kept in files {
-                let (key, verify) =
-                    (scrub_key(&table, &kept), self.verify(&table, vec![kept.file]));
-                if let Some(Err(error)) = pass.step(key, verify).await {
-                    tracing::warn!(scope = %self.peers.scope, table, %error, "the scrub cannot read a file");
-                    break;
-                }
+                let verify = tasks.retry(BackgroundTask::FileScrub, || {
+                    self.verify(&table, vec![kept.file.clone()])
+                });
+                pass.step(scrub_key(&table, &kept), verify).await;
             }
         }
     }
 
     /// Restores damaged versions in the store from their copies in the Delta log.
     async fn restore_rows(&self) -> bool {
-        let (copier, mut is_restored) = (&self.replica.copier, false);
+        let (cold, mut is_restored) = (&self.replica.cold, false);
         let damaged =
-            copier.versions.run_query(|store| store.damaged_versions(RESTORED_VERSIONS_MAX)).await;
+            cold.versions.run_query(|store| store.damaged_versions(RESTORED_VERSIONS_MAX)).await;
         let damaged = damaged.unwrap_or_default();
         for (table, number) in damaged.into_iter().filter(|it| is_valid_table_name(&it.0)) {
-            let read = copier
+            let read = cold
                 .run_on_table_files(&table, move |folder, table| folder.read_entry(table, number));
             let Ok(Some(entry)) = read.await else { continue };
             let restore =
                 move |store: &mut VersionStore| store.restore_version(&table, number, &entry);
-            is_restored |= copier.versions.run_query(restore).await.unwrap_or(false);
+            is_restored |= cold.versions.run_query(restore).await.unwrap_or(false);
         }
         is_restored
     }
@@ -214,15 +224,16 @@ impl Validator for TableValidator {
     }
 
     async fn handle_comparison(&self, _: &[u8]) -> Result<Bytes, ServiceError> {
-        let heads = self.replica.copier.versions.run_query(|store| table_heads(store)).await;
+        let heads = self.replica.cold.versions.run_query(|store| table_heads(store)).await;
         heads.map(|heads| encode(&heads)).map_err(|error| ServiceError(error.to_string()))
     }
 
     /// Makes the scope's status report count trades, which users expect. The log's own row counts are numbers of table
     /// versions.
     async fn extend_report(&self, report: &mut ScopeReport) {
+        report.published_to = self.replica.published_to();
         report.newer_history = self.replica.newer_history();
-        let versions = &self.replica.copier.versions;
+        let versions = &self.replica.cold.versions;
         report.rows = match versions.observer().added() {
             Some(added) => added,
             // Report zero if the count is unavailable. A count that is too low is safe, because it only overstates how

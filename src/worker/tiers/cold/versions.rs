@@ -280,7 +280,7 @@ fn update_derived_tables(
     let VersionEntry { table, version, .. } = row;
     files::put(tx, prefix, row)?;
     imports::put(tx, prefix, seq, row)?;
-    for (source, ids) in &version.notes.released {
+    for (source, ids) in version.note.released() {
         add_ids(
             tx,
             prefix,

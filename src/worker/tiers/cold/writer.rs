@@ -19,34 +19,33 @@ mod steps;
 pub use forks::preview_fork_merge;
 
 use crate::ingest::ids::IdSet;
-use crate::ingest::model::{self, IdRange, Side};
+use crate::ingest::model::{self, IdRange};
 use crate::scope::conflict::Conflict;
 use crate::scope::refill::Refill;
 use crate::scope::tier::{
     EventReader, ForkMerger, Input, Maintenance, PendingWrite, TierError, TierWriter,
 };
-use crate::storage::event_log::{Consumer, EventLogError, LoggedEvent, trades_of};
-use crate::storage::fenced_log::store::StoreError;
+use crate::storage::event_log::{Consumer, LoggedEvent, trades_of};
 use crate::tiers::cold::closed::ClosedCandles;
 use crate::tiers::cold::compaction::{CompactedFile, Compactor};
-use crate::tiers::cold::copier::{Copier, CopyError};
+use crate::tiers::cold::copier::Copier;
+use crate::tiers::cold::errors::WriterError;
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::import::{ImportJobResult, ImportResultSender};
 use crate::tiers::cold::rollup::Rollup;
 use crate::tiers::cold::samples::SampleCursors;
+use crate::tiers::cold::scope::ColdScope;
 use crate::tiers::cold::versions::{IdsBySource, SharedVersionStore, VersionEntry, VersionStore};
-use crate::tiers::cold::{EXTERNAL, PARQUET_TABLES, TRADES, TRADES_CSV, to_table_scale};
+use crate::tiers::cold::{EXTERNAL, PARQUET_TABLES, TRADES, TRADES_CSV, to_table_trade};
 use crate::tiers::coverage::{StoredIds, to_id_span};
 use crate::tiers::prover::Prover;
 use crate::tiers::sources::ScopeSources;
 use async_trait::async_trait;
+use cryptorun_archive::delta::note::{Ids, VersionNote};
 use cryptorun_archive::delta::schema;
-use cryptorun_archive::delta::version::{
-    DataFile, Ids, TableSettings, Version, VersionNotes, has_current_settings,
-};
-use cryptorun_archive::file::FileError;
+use cryptorun_archive::delta::version::{DataFile, TableSettings, Version, has_current_settings};
+use cryptorun_archive::tables::trades::TableTrade;
 use cryptorun_archive::tables::trades::synthetic_ids::is_synthetic_id;
-use cryptorun_archive::tables::trades::{TableTrade, Taker};
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::machine::diagnose::CLOCK_WARN_MS;
 use cryptorun_core::types::position::Hash;
@@ -59,7 +58,6 @@ use forks::ForkedVersion;
 use futures_util::future::OptionFuture;
 use removal::Removal;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use steps::RunningStep;
@@ -70,31 +68,10 @@ const READ_BYTES: usize = 256 << 10;
 /// Maximum number of trades buffered for one version.
 const BUFFERED_TRADES_MAX: usize = 500_000;
 
-#[derive(Debug, thiserror::Error)]
-pub enum WriterError {
-    #[error(transparent)]
-    EventLog(#[from] EventLogError),
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    #[error("a table's file: {0}")]
-    File(#[from] FileError),
-    #[error("a table's folder: {0}")]
-    Folder(#[from] io::Error),
-    #[error(transparent)]
-    Missing(#[from] CopyError),
-    #[error("the worker is stopping")]
-    Stopped,
-}
-
-impl From<WriterError> for TierError {
-    fn from(error: WriterError) -> Self {
-        Self::Data(Box::new(error))
-    }
-}
-
 pub struct TableWriter {
     consumer: Consumer,
     sources: ScopeSources,
+    cold: Arc<ColdScope>,
     copier: Arc<Copier>,
     clock: Arc<dyn Clock>,
     /// Reader of the warm scope's closed candles, if this worker has that scope.
@@ -209,15 +186,17 @@ impl TableWriter {
         closed_candles: Option<ClosedCandles>,
         retention_period: Duration,
     ) -> Self {
+        let cold = Arc::clone(&copier.cold);
         Self {
             compactor: Compactor::new(
-                Arc::clone(&copier),
+                Arc::clone(&cold),
                 PARQUET_TABLES.into_iter().filter(|it| *it != EXTERNAL).collect(),
             ),
-            external_compactor: Compactor::new(Arc::clone(&copier), vec![EXTERNAL])
-                .notifying(Arc::clone(&copier.imports.work_available)),
+            external_compactor: Compactor::new(Arc::clone(&cold), vec![EXTERNAL])
+                .notifying(Arc::clone(&cold.imports.work_available)),
             consumer,
             sources,
+            cold,
             copier,
             clock,
             closed_candles,
@@ -249,7 +228,7 @@ impl TableWriter {
     }
 
     fn versions(&self) -> &SharedVersionStore {
-        &self.copier.versions
+        &self.cold.versions
     }
 
     /// Runs blocking work on the tables' folder, off the async runtime.
@@ -257,7 +236,7 @@ impl TableWriter {
         &self,
         work: impl FnOnce(&Folder) -> T + Send + 'static,
     ) -> Result<T, WriterError> {
-        let folder = Arc::clone(&self.copier.folder);
+        let folder = Arc::clone(&self.cold.folder);
         self.versions().run_blocking(move || work(&folder)).await.ok_or(WriterError::Stopped)
     }
 
@@ -281,11 +260,11 @@ impl TableWriter {
         &self,
         table: &'static str,
         token: Token,
-        notes: VersionNotes,
+        note: VersionNote,
         replaced: Vec<DataFile>,
         files: Vec<DataFile>,
     ) -> Result<VersionEntry, WriterError> {
-        self.build_version(table, token, IdsBySource::new(), notes, replaced, |_| Ok(files)).await
+        self.build_version(table, token, IdsBySource::new(), note, replaced, |_| Ok(files)).await
     }
 
     /// Writes data files with `write`, and returns the next version of `table`, which adds them and removes `replaced`.
@@ -294,13 +273,13 @@ impl TableWriter {
         table: &'static str,
         token: Token,
         ids: IdsBySource,
-        mut notes: VersionNotes,
+        note: VersionNote,
         replaced: Vec<DataFile>,
         write: impl FnOnce(&Folder) -> Result<Vec<DataFile>, WriterError> + Send + 'static,
     ) -> Result<VersionEntry, WriterError> {
-        self.copier.ensure_allowed()?;
+        self.cold.ensure_allowed()?;
         let offset = self.session.as_ref().map(|session| session.clock_offset());
-        notes.clock_offset_ms =
+        let clock_offset_ms =
             offset.filter(|it| it.lower_bound_ms() > CLOCK_WARN_MS).map(|it| it.ms);
         let replaces = !replaced.is_empty();
         let declared = self.versions().run_query(move |store| {
@@ -316,15 +295,16 @@ impl TableWriter {
             ))
         });
         let (last, settings, stated, ownership) = declared.await?;
+        let mut disowned = Ids::new();
         if let Some(ownership) = ownership {
             // Record which ids stop belonging to an earlier import: the ids that this version removes, and the
             // time-based ids (given to rows without a trade id) that it adds again.
             let mut changed = ids.clone();
-            for (source, released) in &notes.released {
+            for (source, released) in note.released() {
                 let released = released.iter().map(|it| IdRange { first: it.first, last: it.last });
                 changed.entry(source.clone()).or_default().insert_all(&released.collect());
             }
-            notes.disowned = to_id_spans(ownership.owned_among(&changed));
+            disowned = to_id_spans(ownership.owned_among(&changed));
         }
         let now = self.clock.wall();
         let (number, at, previous_hash) = match &last {
@@ -347,8 +327,19 @@ impl TableWriter {
         let schema = evolved.unwrap_or(schema);
         let write = move |folder: &Folder| {
             let (files, ids) = (write(folder)?, to_id_spans(ids));
-            let version =
-                Version { number, at, token, previous_hash, settings, files, replaced, ids, notes };
+            let version = Version {
+                number,
+                at,
+                token,
+                previous_hash,
+                settings,
+                files,
+                replaced,
+                ids,
+                note,
+                disowned,
+                clock_offset_ms,
+            };
             Ok(VersionEntry::with_schema(table, version, &schema))
         };
         self.run_blocking(write).await?
@@ -366,7 +357,7 @@ impl TableWriter {
             ids.entry(trade.source()).or_default().insert(trade.id);
         }
         let write = move |folder: &Folder| write_trades(folder, trades);
-        self.build_version(TRADES, token, ids, VersionNotes::default(), Vec::new(), write).await
+        self.build_version(TRADES, token, ids, VersionNote::Plain, Vec::new(), write).await
     }
 
     async fn build_external_compaction_version(
@@ -388,17 +379,15 @@ impl TableWriter {
         if files.is_empty() {
             return Ok(None);
         }
-        let live = BTreeSet::from_iter(self.copier.live_files(table).await?);
+        let live = BTreeSet::from_iter(self.cold.live_files(table).await?);
         let built = files.clone();
         let are_here =
             move |folder: &Folder| Ok(folder.find_missing_files(table, built)?.is_empty());
         let are_live = replaced.iter().all(|file| live.contains(file));
-        if !are_live || !self.copier.run_on_folder(are_here).await? {
+        if !are_live || !self.cold.run_on_folder(are_here).await? {
             return Ok(None);
         }
-        self.build_replacement(table, token, VersionNotes::default(), replaced, files)
-            .await
-            .map(Some)
+        self.build_replacement(table, token, VersionNote::Plain, replaced, files).await.map(Some)
     }
 }
 
@@ -417,21 +406,6 @@ fn to_id_spans(ids: IdsBySource) -> Ids {
         .filter(|(_, ids)| !ids.is_empty())
         .map(|(source, ids)| (source, ids.ranges().map(to_id_span).collect()))
         .collect()
-}
-
-pub fn to_table_trade(trade: &model::Trade) -> TableTrade {
-    TableTrade {
-        venue: trade.source.venue.as_str().into(),
-        symbol: trade.source.symbol.clone(),
-        id: trade.id,
-        at_us: trade.at_us,
-        price: to_table_scale(trade.price.into(), trade.price_scale),
-        quantity: to_table_scale(trade.qty.into(), trade.qty_scale),
-        taker: match trade.taker {
-            Side::Buy => Taker::Buy,
-            Side::Sell => Taker::Sell,
-        },
-    }
 }
 
 #[async_trait]
@@ -455,8 +429,9 @@ impl TierWriter for TableWriter {
         (self.writing, self.pending_import_reply, self.running_step) = (None, None, None);
         self.compactor.stop();
         self.external_compactor.stop();
-        self.copier.pending_losses.clear();
-        self.copier.imports.clear();
+        self.cold.pending_losses.clear();
+        self.cold.imports.clear();
+        self.cold.tasks.end_writer_tasks();
         self.consumer.rewind();
     }
 
@@ -576,7 +551,7 @@ impl Maintenance for TableWriter {
             if !std::mem::take(&mut writing.is_importing)
                 || !writing.trades_replacing_imports.is_empty()
             {
-                self.copier.imports.work_available.notify_one();
+                self.cold.imports.work_available.notify_one();
             }
         }
         let mut built = self.build_lost_files_version(token).await?;
@@ -598,7 +573,7 @@ impl Maintenance for TableWriter {
     }
 
     fn import_waiting(&self) -> Arc<Notify> {
-        Arc::clone(&self.copier.imports.work_available)
+        Arc::clone(&self.cold.imports.work_available)
     }
 
     async fn import(&mut self, token: Token) -> Result<PendingWrite, TierError> {

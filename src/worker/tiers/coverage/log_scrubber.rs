@@ -6,6 +6,7 @@ use crate::run_blocking;
 use crate::storage::event_log::{EventLog, EventLogError};
 use crate::storage::findings::StoredPart;
 use crate::storage::scrub_pace::{LOCAL_SCRUB_EVERY, ScrubKey, ScrubPass};
+use crate::supervisor::BackgroundTask;
 use crate::tiers::ledger::Ledger;
 use cryptorun_platform::segments::LogOffset;
 use cryptorun_platform::{Platform, boxed};
@@ -35,13 +36,9 @@ impl EventLogScrubber {
         loop {
             let next = Instant::now() + self.scrub_every.min(LOCAL_SCRUB_EVERY);
             for number in self.log.segment_numbers().rev() {
-                let scrub = self.run_blocking(move |log| log.scrub_segment(number));
-                if let Some(Err(error)) =
-                    pass.step(ScrubKey::new("segment", number, 0), scrub).await
-                {
-                    let error = &error as &dyn std::error::Error;
-                    tracing::warn!(error, "cannot scrub the event log");
-                }
+                let scrub = || self.run_blocking(move |log| log.scrub_segment(number));
+                let scrub = self.log.tasks().retry(BackgroundTask::EventLogScrub, scrub);
+                pass.step(ScrubKey::new("segment", number, 0), scrub).await;
             }
             pass.finish().await;
             sleep_until(next).await;
@@ -56,7 +53,7 @@ impl EventLogScrubber {
             if has_lost.swap(false, Ordering::Relaxed) || is_damaged && !is_listed {
                 let Ok(absent) = self.absent_trades().await else {
                     has_lost.store(true, Ordering::Relaxed);
-                    sleep(30 * RETRY_INTERVAL).await; // The error is not logged here, because `scrub_loop` logs it.
+                    sleep(30 * RETRY_INTERVAL).await; // `scrub_loop` reports an unreadable log.
                     continue;
                 };
                 self.ledger.mark_not_received(&absent);

@@ -22,10 +22,6 @@ use cryptorun_core::types::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-pub use union::{UnionResult, build_candle, merge_candles};
-
-mod union;
-
 /// Maximum id ranges remembered per source. A feed without gaps needs one; this bounds the memory of one with many.
 const SEEN_SPANS_MAX: usize = 4_096;
 
@@ -79,12 +75,12 @@ pub struct CandleSettings {
 }
 
 impl Default for CandleSettings {
-    /// One-minute candles. Five seconds of lateness cover a reconnect and its backfill; three hours stay in memory.
+    /// One-minute candles. Five seconds of lateness cover a reconnect and its backfill; half an hour stays in memory.
     fn default() -> Self {
         Self {
             interval: Duration::from_secs(60),
             lateness: Duration::from_secs(5),
-            closed_candles_kept: 180,
+            closed_candles_kept: 30,
         }
     }
 }
@@ -496,11 +492,11 @@ impl Candle {
         self.checked_ids(self.interval_us).map(drop)
     }
 
-    fn both_have_taker_buy_volume(&self, other: &Self) -> bool {
+    pub(super) fn both_have_taker_buy_volume(&self, other: &Self) -> bool {
         self.taker_buy_volume.is_some() && other.taker_buy_volume.is_some()
     }
 
-    fn id_span(&self) -> IdRange {
+    pub(super) fn id_span(&self) -> IdRange {
         IdRange { first: self.first_trade_id, last: self.last_trade_id }
     }
 
@@ -532,7 +528,7 @@ impl Candle {
     }
 
     /// Returns the candle's trade ids, after checking that it is a consistent candle of `interval_us`.
-    fn checked_ids(&self, interval_us: u64) -> Result<IdSet, SeedError> {
+    pub(super) fn checked_ids(&self, interval_us: u64) -> Result<IdSet, SeedError> {
         let malformed = |what| Err(SeedError::Malformed { name: describe_candle(self), what });
         let (id_span, is_aligned) = (self.id_span(), self.open_us.is_multiple_of(interval_us));
         if interval_us == 0 || self.interval_us != interval_us || !is_aligned {
@@ -591,7 +587,7 @@ impl Candle {
         Some(())
     }
 
-    fn at_scales(&self, price_scale: u8, qty_scale: u8) -> Option<Self> {
+    pub(super) fn at_scales(&self, price_scale: u8, qty_scale: u8) -> Option<Self> {
         let mut next = self.clone();
         if (price_scale, qty_scale) == (self.price_scale, self.qty_scale) {
             return Some(next);

@@ -11,7 +11,7 @@ use crate::tiers::warm::cache::{self, CandleCache};
 use crate::tiers::warm::candle::{Candle, CandleState};
 use crate::tiers::warm::damage::DamagedCandles;
 use crate::tiers::warm::extent::Extents;
-use crate::tiers::warm::isolated_writer::IsolatedRows;
+use crate::tiers::warm::isolated_rows::IsolatedRows;
 use crate::tiers::warm::store::{CandleDigest, CandleStore, CandleTable};
 use cryptorun_client::session::state::ClockState;
 use cryptorun_core::types::position::Position;

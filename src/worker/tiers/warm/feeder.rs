@@ -4,6 +4,7 @@
 //! by trade id, so no trade counts twice across holders. A replica retains its events until its store holds those
 //! trades.
 
+mod isolated_writer;
 mod revisions;
 
 use super::retention::{CandleArchive, DEFAULT_RETENTION, is_archived};
@@ -29,7 +30,6 @@ use crate::tiers::warm::candle::{
     Aggregator, ApplyError, ApplyOutcome, Candle, CandleSettings, CandleState, SeedError,
 };
 use crate::tiers::warm::candles::CandleStoreHandle;
-use crate::tiers::warm::isolated_writer;
 use crate::tiers::warm::reconcile::{self, CandleMergeInput, MinuteMerge};
 use async_trait::async_trait;
 use cryptorun_client::session::state::ClockState;

@@ -1,6 +1,6 @@
 //! Merges the forks of all member regions into a warm scope's current candles.
 //!
-//! `candle/union.rs` decides each row's outcome from the rows alone, and planning a merge changes nothing. The holder
+//! `union.rs` decides each row's outcome from the rows alone, and planning a merge changes nothing. The holder
 //! merges when the cluster directs it to, only for the forks that the order names, and writes the changes under its own
 //! token.
 
@@ -11,9 +11,9 @@ use crate::replication::forks::FetchedForks;
 use crate::scope::tier::{TierError, UNCONFIRMED_FORK};
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::warm::batch::CandleBatch;
-use crate::tiers::warm::candle::{Candle, UnionResult, build_candle, merge_candles};
+use crate::tiers::warm::candle::Candle;
 use crate::tiers::warm::candles::CandleStoreHandle;
-use crate::tiers::warm::feeder::FeederError;
+use crate::tiers::warm::union::{UnionResult, build_candle, merge_candles};
 use bytes::Bytes;
 use cryptorun_core::model::reconcile::Order;
 use cryptorun_core::types::region::RegionName;
@@ -66,8 +66,9 @@ pub async fn prepare_merge_input(
 ) -> Result<CandleMergeInput, TierError> {
     let prepared =
         CandleMergeInput::from(decode_fork_candles(&gathered.into_reviewed_records(order.forks)?));
-    let minutes =
-        plan_minute_merges(stored, &prepared, |_| None).await.map_err(FeederError::from)?;
+    let minutes = plan_minute_merges(stored, &prepared, |_| None)
+        .await
+        .map_err(|it| TierError::Data(it.into()))?;
     let open = minutes.iter().filter_map(|MinuteMerge { outcome, .. }| {
         outcome.quarantined.first().or(outcome.merged.as_ref().filter(|_| order.is_automatic))
     });
@@ -91,8 +92,9 @@ pub async fn prepare_merge_input(
                 |it: &Candle| input.from_venue.get(&it.key()).is_some_and(|all| all.includes(it));
             outcome.quarantined.is_empty() && outcome.merged.as_ref().is_none_or(of_venue)
         };
-        let minutes =
-            plan_minute_merges(stored, &input, |_| None).await.map_err(FeederError::from)?;
+        let minutes = plan_minute_merges(stored, &input, |_| None)
+            .await
+            .map_err(|it| TierError::Data(it.into()))?;
         if !minutes.iter().all(is_confirmed) {
             return Err(TierError::Data(UNCONFIRMED_FORK.into()));
         }

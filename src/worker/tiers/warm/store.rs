@@ -21,7 +21,7 @@ use crate::storage::fenced_log::sqlite::{
 use crate::storage::fenced_log::store::{RowPage, StepResult, StoreError};
 use crate::tiers::warm::batch::{self, CandleBatch};
 use crate::tiers::warm::cache::CandleCache;
-use crate::tiers::warm::candle::Candle;
+use crate::tiers::warm::candle::{Candle, CandleState};
 use crate::tiers::warm::damage::{DamagedCandles, DamagedRow, Flaw};
 use cryptorun_client::session::state::ClockState;
 use cryptorun_core::types::position::{Hash, Position};
@@ -402,6 +402,27 @@ impl TierTables for CandleTable {
         Ok(())
     }
 
+    /// Keeps the replaced candles that had closed, from which `late_changes` learns whether a revision changed values.
+    fn settle(tx: &Transaction<'_>, seq: u64) -> rusqlite::Result<bool> {
+        let mut read =
+            tx.prepare_cached("SELECT venue, symbol, open_us, old FROM undo WHERE seq = ?1")?;
+        let (mut rows, mut unneeded) =
+            (read.query([seq.cast_signed()])?, Vec::<(i64, String, i64)>::new());
+        while let Some(row) = rows.next()? {
+            let old = row.get_ref(3)?.as_blob().ok().and_then(|it| batch::decode_row(it).ok());
+            if old.is_none_or(|it| it.state == CandleState::Open) {
+                unneeded.push((row.get(0)?, row.get(1)?, row.get(2)?));
+            }
+        }
+        let mut delete = tx.prepare_cached(
+            "DELETE FROM undo WHERE seq = ?1 AND venue = ?2 AND symbol = ?3 AND open_us = ?4",
+        )?;
+        for (venue, symbol, open_us) in unneeded {
+            delete.execute(params![seq.cast_signed(), venue, symbol, open_us])?;
+        }
+        Ok(true)
+    }
+
     fn discard_undo(tx: &Transaction<'_>, seq: u64) -> rusqlite::Result<()> {
         tx.prepare_cached("DELETE FROM undo WHERE seq <= ?1")?.execute([seq.cast_signed()])?;
         Ok(())
@@ -551,6 +572,24 @@ mod tests {
             apply(&mut store, &records[to..]);
             assert_eq!(store.position(), records[4].1);
         }
+    }
+
+    #[test]
+    fn settled_records_are_served_unchanged_and_never_rolled_back() {
+        let count = sqlite::UNSETTLED_RECORDS + 100;
+        let records = chain(&Vec::from_iter((0..count).map(|it| (it / 3, 5 + it as i64))));
+        let (mut store, mut shorter) =
+            (CandleStore::in_memory().unwrap(), CandleStore::in_memory().unwrap());
+        apply(&mut store, &records);
+        let packed = "SELECT count(unpacked_len) FROM batch";
+        assert_eq!(store.connection().query_row(packed, [], |it| it.get(0)), Ok(100));
+        assert!(
+            store.records(0, count, usize::MAX).unwrap().iter().eq(records.iter().map(|it| &it.0))
+        );
+        store.roll_back(100).unwrap();
+        apply(&mut shorter, &records[..100]);
+        assert_eq!(store.digest().unwrap(), shorter.digest().unwrap());
+        assert!(matches!(store.roll_back(99), Err(StoreError::RollbackTooDeep { .. })));
     }
 
     #[test]

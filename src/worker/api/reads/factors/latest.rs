@@ -127,8 +127,7 @@ impl WorkerApi {
         let wake = Arc::new(Notify::new());
         let mut api = self.clone();
         api.worker.budget = self.budget.of("factors", ReadSize::Large);
-        let task =
-            api.run_factor_task(key, scopes, sender, Arc::clone(&wake), stop.is_none());
+        let task = api.run_factor_task(key, scopes, sender, Arc::clone(&wake), stop.is_none());
         let task = stop.unwrap_or_default().run_until_cancelled_owned(task);
         drop(self.platform.spawn.spawn("factors", Box::pin(async { _ = task.await })));
         FactorTask { requested_at: None, computed, wake }

@@ -9,7 +9,7 @@ use crate::query::QueryError;
 use crate::query::budget::ReadSize;
 use crate::query::candles::is_source_selected;
 use crate::storage::event_log::{LoggedTrade, TradePage, TradeTail};
-use crate::tiers::cold::writer::to_table_trade;
+use crate::tiers::cold::to_table_trade;
 use axum::response::sse::Event;
 use cryptorun_archive::export::text::{TimeWriter, write_json_row};
 use cryptorun_archive::file::scan::Selection;

@@ -8,6 +8,7 @@ use crate::storage::fenced_log::log::{FILLER, LogError, RecordLog};
 use crate::storage::fenced_log::start::LogStart;
 use crate::storage::fenced_log::store::{Store, StoreError};
 use crate::storage::findings::StoredPart;
+use crate::supervisor::TaskHealth;
 use cryptorun_core::model::report::Fork;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::region::RegionName;
@@ -147,6 +148,7 @@ impl Sink {
             store_error: Mutex::default(),
             start_path: tokio::sync::Mutex::new(start),
             findings,
+            tasks: TaskHealth::new(platform.disk.display_path(config.dir).display()),
             count_fork_rows: OnceLock::new(),
         };
         drop(inner.record_store_result(stored));

@@ -6,6 +6,7 @@ use super::{Inner, Sink, SinkError, stored_proofs};
 use crate::storage::fenced_log::start::LogStart;
 use crate::storage::fenced_log::store::{ExaminedTo, StepResult, Store, StoreError, StoreFault};
 use crate::storage::findings::{Findings, StoredPart};
+use crate::supervisor::TaskHealth;
 use bytes::Bytes;
 use cryptorun_core::types::position::Position;
 use cryptorun_platform::boxed;
@@ -23,6 +24,10 @@ impl Sink {
     /// Returns the known damage to this region's copy of the scope, and the counts of repairs.
     pub fn findings(&self) -> &Findings {
         &self.0.findings
+    }
+
+    pub fn tasks(&self) -> &TaskHealth {
+        &self.0.tasks
     }
 
     /// Returns the error that keeps the store from applying the log's newest records, if there is one.

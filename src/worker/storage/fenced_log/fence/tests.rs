@@ -326,6 +326,23 @@ async fn former_holder_cuts_its_fork_and_converges() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn cut_reaches_records_that_are_only_on_the_disk() {
+    let AfterFailover { east, west, epochs } =
+        set_up_failover(&Host::new(EAST), &Host::new(WEST)).await;
+    for minute in 4..24 {
+        let rows = Vec::from_iter((0..200).map(|pair| row(&format!("P{pair}/USD"), minute, 7)));
+        east.write(token(1), move |prev| batch(token(1), prev, Data, rows), always_valid())
+            .await
+            .unwrap();
+    }
+    assert!(east.0.log.entries_after(epochs[1].start.seq).is_none(), "memory is bounded in bytes");
+    assert!(east.apply_epochs(epochs.clone()).await.unwrap());
+    assert_eq!(ranges_with_fate(&east, Fate::Forked), [(token(1), 4, 25, 4_002)]);
+    east.append_from_peer(records(&west, east.view().end).await, epochs).await.unwrap();
+    assert_eq!(digest(&east).await, digest(&west).await);
+}
+
+#[tokio::test(start_paused = true)]
 async fn cut_interrupted_by_a_crash_is_repeated_after_restart() {
     for changes in 0..40 {
         let (mut host, other) = (Host::new(EAST), Host::new(WEST));

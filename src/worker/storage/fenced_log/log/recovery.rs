@@ -40,14 +40,19 @@ impl RecordLog {
         Ok(damage)
     }
 
-    /// Appends all records in memory to the log again, and returns a [`LogStart`] that points to these intact copies.
+    /// Appends the intact records at the chain's end to the log again, and returns a [`LogStart`] that points to these intact copies.
     /// No other record may be appended meanwhile.
     pub async fn rewrite(&self) -> Result<LogStart, LogError> {
         // If a crash occurs before the new `LogStart` is saved, this padding entry makes the replay treat the log as
         // damaged and skip the repeated records.
         self.log.append(FILLER, |_| {}, None);
+        let entries = self.load_entries_after(0);
+        {
+            let mut memory = self.memory();
+            let lost = memory.entries.len() - entries.len();
+            memory.forget_oldest(lost);
+        }
         let start = self.next_start().await?;
-        let entries = self.memory().entries.clone();
         for entry in &entries {
             self.log.wait_for_capacity().await;
             self.log.append(RECORD, |out| encode_entry(out, entry), None);

@@ -1,6 +1,6 @@
 //! Checks a store's pages, records and rows for damage, at once or one range at a time.
 
-use super::{TierTables, corrupt, position, verified_record};
+use super::{TierTables, corrupt, packing, position, verified_record};
 use crate::storage::fenced_log::store::{ExaminedTo, StepResult, StoreFault};
 use rusqlite::Connection;
 use std::path::Path;
@@ -57,19 +57,20 @@ fn examine_records(
     bytes_max: usize,
 ) -> rusqlite::Result<StepResult> {
     let mut expected = Some(position(db)?).filter(|_| verified.is_none());
-    let mut query =
-        db.prepare("SELECT seq, hash, bytes FROM batch WHERE seq <= ?1 ORDER BY seq DESC")?;
+    let mut query = db.prepare(
+        "SELECT seq, hash, bytes, unpacked_len FROM batch WHERE seq <= ?1 ORDER BY seq DESC",
+    )?;
     let (mut rows, mut bytes) = (query.query([verified.unwrap_or(i64::MAX)])?, 0);
     while let Some(row) = rows.next()? {
-        let seq = row.get(0)?;
+        let (seq, record) = (row.get(0)?, packing::unpack(row)?);
         let Some((header, _)) =
-            verified_record(row)?.filter(|(_, at)| expected.is_none_or(|it| it == *at))
+            verified_record(row, &record)?.filter(|(_, at)| expected.is_none_or(|it| it == *at))
         else {
             let cause = format!("record {seq} does not match the hash chain");
             return Ok(StepResult::Damaged(StoreFault::Records { to: seq, cause }));
         };
         expected = Some(header.prev);
-        bytes += row.get_ref(2)?.as_blob()?.len();
+        bytes += record.len();
         if bytes >= bytes_max && Some(seq) != verified {
             return Ok(StepResult::Reached(ExaminedTo::Record(seq)));
         }

@@ -12,7 +12,7 @@ use cryptorun_archive::tables::candles::CandleOrigin;
 use cryptorun_core::types::quality::Quality;
 use cryptorun_worker::ingest::model::Trade;
 use cryptorun_worker::testkit::{START_MS, WEST};
-use cryptorun_worker::tiers::cold::writer::to_table_trade;
+use cryptorun_worker::tiers::cold::to_table_trade;
 use serde_json::Value;
 use std::ops::Range;
 

@@ -202,13 +202,13 @@ impl Lab {
 
     /// Asserts that a region's stored candles equal the mock's, and returns their minutes.
     fn candles(&self, region: &str, symbol: &str, interval: Interval) -> Vec<u64> {
-        let copier = Arc::clone(&self.workers.site(region).tables().copier);
+        let cold = Arc::clone(&self.workers.site(region).tables().cold);
         let selection = Selection::of_sources([&format!("kraken:{symbol}")]);
-        let files = copier.versions.run_query_blocking(|it| {
+        let files = cold.versions.run_query_blocking(|it| {
             it.files_during(EXTERNAL, WallTime(u64::MAX), &selection.times)
         });
         let read = |file| {
-            external::read(copier.folder.open_file(EXTERNAL, &file).unwrap(), interval, &selection)
+            external::read(cold.folder.open_file(EXTERNAL, &file).unwrap(), interval, &selection)
         };
         let mut minutes = Vec::new();
         for row in files.unwrap().into_iter().flat_map(|file| read(file).unwrap()) {
@@ -412,7 +412,7 @@ async fn requested_trades_continue_under_the_next_holder() {
         .workers
         .site(EU)
         .tables()
-        .copier
+        .cold
         .versions
         .run_query_blocking(|it| it.ids(TRADES))
         .unwrap();
@@ -441,7 +441,7 @@ async fn long_absence_of_a_pair_is_fetched_into_the_tables_once() {
         workers.run(1, &[BTC, SOL]).await;
         *lab.kraken.listed.lock().unwrap() = issued();
     }
-    let versions = workers.site(WEST).tables().copier.versions.clone();
+    let versions = workers.site(WEST).tables().cold.versions.clone();
     let stored = versions.run_query_blocking(|it| it.ids(TRADES)).unwrap();
     let fetches = lab.call(EAST, "GET", "fetches", &Value::Null).await.1;
     assert!(stored["kraken:SOL/USD"].contains_all(ids), "{ids:?} {stored:?} {fetches}");
@@ -543,4 +543,13 @@ fn admin_api(workers: &TestWorkers, region: &str) -> WorkerApi {
     users.table.people.values_mut().for_each(|it| it.grants[0].role = Role::Admin);
     api.session.set_people(users);
     api
+}
+
+#[tokio::test(start_paused = true)]
+async fn tables_that_cannot_store_a_fetch_fail_the_check_of_tasks() {
+    use cryptorun_worker::supervisor::{BackgroundTask, WriterTask};
+    let (lab, task) = (Lab::start(&[EAST]).await, BackgroundTask::Writer(WriterTask::Fetch));
+    lab.follow(&[BTC], 40);
+    let denied = |_, path: &str| path.contains("/external_candles/date=");
+    crate::tasks::assert_check_follows(&lab.workers, cold(), task, denied).await;
 }

@@ -2,7 +2,7 @@
 
 use super::quality::{get, start_workers};
 use super::*;
-use cryptorun_archive::delta::version::ImportNote;
+use cryptorun_archive::delta::note::ImportNote;
 use cryptorun_archive::import::candle_batch::CandleGroup;
 use cryptorun_archive::imports::{ImportPhase, ImportStatus};
 use cryptorun_core::model::reconcile::{Order, digest};
@@ -20,7 +20,7 @@ const TODAY: u64 = START_MS * 1000 / DAY_US;
 async fn submit(lab: &TestWorkers, job: ImportJob) -> Result<(), BatchImportError> {
     let east = lab.site(EAST);
     let (sink, session) = (&east.handle(&cold()).sink, &east.shared.session);
-    let submitted = east.tables().copier.submit(sink, session, job, async || Ok(()));
+    let submitted = east.tables().cold.submit(sink, session, job, async || Ok(()));
     tokio::join!(submitted, lab.run(12, &[BTC])).0.map(drop)
 }
 
@@ -62,7 +62,7 @@ async fn batches_in_flight_are_stored_in_order_and_none_after_a_refused_one() {
         let order =
             BatchOrder { import: "I-1", number: Some(number), after: number.checked_sub(1) };
         let job = open_import(group);
-        let sent = east.tables().copier.submit_in_order(sink, session, job, order, async || Ok(()));
+        let sent = east.tables().cold.submit_in_order(sink, session, job, order, async || Ok(()));
         sent.await.map(|it| (it.rows[0].new, it.rows[0].known))
     };
     let days = |ago: u64, count: u64| daily(BTC, TODAY - ago..TODAY - ago + count);
@@ -78,7 +78,7 @@ async fn batches_in_flight_are_stored_in_order_and_none_after_a_refused_one() {
     assert_eq!((first.unwrap(), second.unwrap()), ((10, 0), (5, 5)));
     assert!(matches!(third, Err(BatchImportError::ConflictingCandle { .. })), "{third:?}");
     assert!(matches!(fourth, Err(BatchImportError::OutOfOrder(2))), "{fourth:?}");
-    assert_eq!(stored_candles(&east.tables().copier, BTC, 0..u64::MAX), days(30, 15).rows);
+    assert_eq!(stored_candles(&east.tables().cold, BTC, 0..u64::MAX), days(30, 15).rows);
 }
 
 #[tokio::test(start_paused = true)]
@@ -87,9 +87,9 @@ async fn forked_candles_are_merged_with_their_spans_and_their_import() {
     lab.state().cut_off_regions.insert(EAST);
     let group = daily(BTC, TODAY - 50..TODAY);
     let end = ImportNote { phase: Some(ImportPhase::Finished), ..candle_batch(1, Vec::new()).note };
-    for job in [open_import(group.clone()), ImportJob::Note(end)] {
+    for job in [open_import(group.clone()), ImportJob::Note(end.into())] {
         let (answer, reply) = tokio::sync::oneshot::channel();
-        lab.site(EAST).tables().copier.imports.add(job, answer).unwrap();
+        lab.site(EAST).tables().cold.imports.add(job, answer).unwrap();
         lab.run(12, &[]).await;
         reply.await.unwrap().unwrap();
     }
@@ -98,7 +98,7 @@ async fn forked_candles_are_merged_with_their_spans_and_their_import() {
     lab.state().sites.insert(EAST, east);
     lab.state().cut_off_regions.clear();
     lab.run(80, &[]).await;
-    assert_eq!(stored_spans(&lab.site(EAST).tables().copier, u64::MAX), []);
+    assert_eq!(stored_spans(&lab.site(EAST).tables().cold, u64::MAX), []);
 
     let west = lab.site(WEST);
     let found =
@@ -108,9 +108,9 @@ async fn forked_candles_are_merged_with_their_spans_and_their_import() {
             Some((cold(), Order { id, forks: digest(&found.forks), is_automatic: false }));
         lab.run(15, &[]).await;
         for region in REGIONS {
-            let copier = lab.site(region).tables().copier.clone();
-            assert_eq!(stored_candles(&copier, BTC, 0..u64::MAX), group.rows, "{region}");
-            assert_eq!(stored_spans(&copier, u64::MAX), [(TODAY - 50, TODAY)]);
+            let cold = lab.site(region).tables().cold.clone();
+            assert_eq!(stored_candles(&cold, BTC, 0..u64::MAX), group.rows, "{region}");
+            assert_eq!(stored_spans(&cold, u64::MAX), [(TODAY - 50, TODAY)]);
             assert_eq!(state(&lab, region).await, "stored");
         }
     }
@@ -122,7 +122,7 @@ async fn external_candles_and_their_spans_expire_by_the_day() {
     submit(&lab, open_import(daily(BTC, TODAY - 70..TODAY))).await.unwrap();
     lab.state().retention.insert(cold(), Millis::days(5));
     lab.run(60, &[BTC]).await;
-    let copier = lab.site(EU).tables().copier.clone();
-    assert_eq!(stored_candles(&copier, BTC, 0..u64::MAX), daily(BTC, TODAY - 5..TODAY).rows);
-    assert_eq!(stored_spans(&copier, u64::MAX), [(TODAY - 5, TODAY)]);
+    let cold = lab.site(EU).tables().cold.clone();
+    assert_eq!(stored_candles(&cold, BTC, 0..u64::MAX), daily(BTC, TODAY - 5..TODAY).rows);
+    assert_eq!(stored_spans(&cold, u64::MAX), [(TODAY - 5, TODAY)]);
 }

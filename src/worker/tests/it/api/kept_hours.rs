@@ -13,6 +13,8 @@ use cryptorun_worker::tiers::warm::damage::{DamagedRow, Flaw};
 
 /// Updates `kept`, and returns its row with the number of hours that it had to read.
 async fn compare(lab: &TestWorkers, kept: &mut LatestFactors) -> (FactorRow, u64) {
+    // The workers write at whole seconds, and no write may land between the two computations.
+    tokio::time::sleep(Duration::from_millis(7)).await;
     let (site, before) = (lab.site(WEST), kept.hours_read());
     let [main, cold] = [warm(), cold()].map(|it| site.handle(&it).clone());
     let scopes =

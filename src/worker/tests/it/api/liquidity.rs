@@ -47,7 +47,7 @@ async fn the_holders_samples_reach_the_table_of_every_region_once() {
     sources.set(SourceSet { listing, ..SourceSet::clone(&sources.snapshot()) });
     lab.run(40, &["BTC/USD"]).await;
     let west = lab.site(WEST);
-    let [file] = &west.tables().copier.live_files(LIQUIDITY).await.unwrap()[..] else {
+    let [file] = &west.tables().cold.live_files(LIQUIDITY).await.unwrap()[..] else {
         panic!("expected one file");
     };
     let bytes = west.disk.read(format!("cold-global/liquidity/{}", file.path()).as_ref()).unwrap();

@@ -1,7 +1,7 @@
 //! Tests that the completeness and age reported by the routes agree with the venue's own trade list.
 
 use super::*;
-use cryptorun_archive::delta::version::ImportNote;
+use cryptorun_archive::delta::note::ImportNote;
 use cryptorun_archive::import::batch::format_import_id;
 use cryptorun_archive::responses::{DataCandle, DataCandles, DataFactors, DataTrades, FactorRow};
 use cryptorun_core::types::quality::Quality;
@@ -10,7 +10,7 @@ use cryptorun_worker::ingest::ids::IdSet;
 use cryptorun_worker::ingest::model::Trade;
 use cryptorun_worker::testkit::{REGIONS, START_MS, WEST, source, warm};
 use cryptorun_worker::tiers::cold::import::{ImportBatch, ImportJob};
-use cryptorun_worker::tiers::cold::writer;
+use cryptorun_worker::tiers::cold::to_table_trade;
 use cryptorun_worker::tiers::sources::SourceSet;
 use futures_util::StreamExt;
 use serde::de::DeserializeOwned;
@@ -76,7 +76,7 @@ async fn reported_ages(lab: &TestWorkers) -> [u64; 6] {
 
 /// Runs import `number` with the given `trades`, or reverts that import if `trades` is `None`. Then waits for the
 /// candles to be rebuilt.
-pub(super) async fn import(lab: &TestWorkers, number: u64, trades: Option<&[Trade]>) {
+pub(crate) async fn import(lab: &TestWorkers, number: u64, trades: Option<&[Trade]>) {
     run_import_job(lab, build_import_job(number, trades), 30, &[BTC]).await;
 }
 
@@ -90,26 +90,26 @@ fn build_import_job(number: u64, trades: Option<&[Trade]>) -> ImportJob {
         return ImportJob::Revert(ImportNote { reverts: true, ..note });
     };
     let (venue, symbol) = ("kraken".parse().unwrap(), trades[0].source.symbol.clone());
-    let trades = trades.iter().map(writer::to_table_trade).collect();
+    let trades = trades.iter().map(to_table_trade).collect();
     let groups = vec![Group { venue, symbol, synthetic_id_ranges: Vec::new(), trades }];
     ImportJob::Batch(ImportBatch { groups, note, ..ImportBatch::default() })
 }
 
 /// Submits an import job to the table writer, runs the workers for `seconds`, and checks that the job succeeded.
-pub(super) async fn run_import_job(
+pub(crate) async fn run_import_job(
     lab: &TestWorkers,
     work: ImportJob,
     seconds: u64,
     pairs: &[&str],
 ) {
     let (reply_tx, reply_rx) = tokio::sync::oneshot::channel();
-    lab.site(EAST).tables().copier.imports.add(work, reply_tx).unwrap();
+    lab.site(EAST).tables().cold.imports.add(work, reply_tx).unwrap();
     lab.run(seconds, pairs).await;
     reply_rx.await.unwrap().unwrap();
 }
 
 /// Adds trades with the given ids and times to the venue's list, before the first live trade (id 101).
-pub(super) fn add_earlier_trades(
+pub(crate) fn add_earlier_trades(
     lab: &TestWorkers,
     marks: impl Iterator<Item = (u64, u64)>,
 ) -> Vec<Trade> {
@@ -342,12 +342,7 @@ async fn factors_are_null_until_imported_candles_are_built() {
     let trades = add_earlier_trades(&lab, (1..=100).map(|id| (id, at_us(id))));
     // The importing client requests one rebuild step and then stalls.
     let (reply_tx, _reply_rx) = tokio::sync::oneshot::channel();
-    lab.site(EAST)
-        .tables()
-        .copier
-        .imports
-        .add(build_import_job(1, Some(&trades)), reply_tx)
-        .unwrap();
+    lab.site(EAST).tables().cold.imports.add(build_import_job(1, Some(&trades)), reply_tx).unwrap();
     run_import_job(&lab, ImportJob::Rebuild, 3, &[BTC]).await;
     let built = candles_since_2020(&lab).await;
     assert!(built < 55, "{built}");

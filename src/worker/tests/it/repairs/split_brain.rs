@@ -2,7 +2,7 @@
 //! merge.
 
 use super::*;
-use cryptorun_archive::delta::version::ImportNote;
+use cryptorun_archive::delta::note::ImportNote;
 use cryptorun_client::session::client::Reporter as _;
 use cryptorun_core::model::reconcile::{End, ForksByRegion, Order, digest};
 use cryptorun_core::model::report::ScopeReport;
@@ -17,7 +17,7 @@ async fn report(lab: &TestWorkers, region: &str) -> ScopeReport {
 /// Runs an import job on the holder, without waiting for replication.
 async fn run_import_job(lab: &TestWorkers, region: &str, work: ImportJob) -> ImportJobResult {
     let (answer, reply) = tokio::sync::oneshot::channel();
-    lab.site(region).tables().copier.imports.add(work, answer).unwrap();
+    lab.site(region).tables().cold.imports.add(work, answer).unwrap();
     lab.run(12, &[]).await;
     reply.await.unwrap().unwrap()
 }
@@ -26,13 +26,13 @@ async fn run_import_job(lab: &TestWorkers, region: &str, work: ImportJob) -> Imp
 async fn count_trades(lab: &TestWorkers, region: &str) -> (u64, u64) {
     use cryptorun_archive::file::scan::{Scanner, Selection};
     use cryptorun_archive::interval::Interval;
-    let copier = lab.site(region).tables().copier.clone();
+    let cold = lab.site(region).tables().cold.clone();
     let files = |table| {
-        copier.versions.run_query_blocking(|store| store.live_files(table)).unwrap().into_iter()
+        cold.versions.run_query_blocking(|store| store.live_files(table)).unwrap().into_iter()
     };
     let candles = files("candles").flat_map(|kept| {
         let mut file =
-            Scanner::open(copier.folder.open_file("candles", &kept.file).unwrap()).unwrap();
+            Scanner::open(cold.folder.open_file("candles", &kept.file).unwrap()).unwrap();
         file.candles(Interval::Minute, &Selection::everything()).unwrap()
     });
     (files("trades").map(|kept| kept.file.rows).sum(), candles.filter_map(|it| it.trades).sum())

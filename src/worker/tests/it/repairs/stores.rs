@@ -105,7 +105,7 @@ async fn a_damaged_record_or_version_is_never_sent_to_another_region() {
     let path = store_path(&lab, EAST, &cold());
     edit(&path, &format!("{CORRUPT_ENTRIES} WHERE true"));
     edit(&path, "UPDATE batch SET bytes = CAST(bytes || x'00' AS BLOB) WHERE seq = 2");
-    let (page, records) = lab.site(EAST).tables().copier.versions.run_query_blocking(|store| {
+    let (page, records) = lab.site(EAST).tables().cold.versions.run_query_blocking(|store| {
         use cryptorun_worker::storage::fenced_log::store::Store as _;
         let page = store.row_snapshot().unwrap().page(None, usize::MAX);
         (page.err(), store.records(0, 2, usize::MAX).err())

@@ -5,7 +5,7 @@ use super::survey::Survey;
 use super::{FetchScope, note_of};
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::versions::ImportRecord;
-use cryptorun_archive::delta::version::ImportNote;
+use cryptorun_archive::delta::note::ImportNote;
 use cryptorun_archive::fetch::{FetchKind, FetchPlan};
 use cryptorun_archive::import::batch::format_import_id;
 use cryptorun_archive::imports::ImportPhase;

@@ -6,9 +6,10 @@ use super::survey::Survey;
 use super::{FetchScope, LOOKBACK, lookback_record, note_of, stopped_state};
 use crate::ingest::history::TradeHistory;
 use crate::ingest::model::VenueId;
+use crate::supervisor::{BackgroundTask, WriterTask};
+use crate::tiers::cold::errors::WriterError;
 use crate::tiers::cold::import::{BatchImportError, CandleBatch, ImportBatch, ImportJob};
-use crate::tiers::cold::writer::WriterError;
-use cryptorun_archive::delta::version::ImportNote;
+use cryptorun_archive::delta::note::ImportNote;
 use cryptorun_archive::fetch::{FetchKind, FetchPlan, FetchState, FetchStatus};
 use cryptorun_archive::import::batch::format_import_id;
 use cryptorun_archive::imports::{ImportKind, ImportPhase};
@@ -26,6 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
+const TASK: BackgroundTask = BackgroundTask::Writer(WriterTask::Fetch);
 /// The first round is short, so that rows appear at once. Each further one is twice as long, to write few files.
 const ROUND_FIRST: Duration = Duration::from_secs(2);
 const ROUND_MAX: Duration = Duration::from_secs(10);
@@ -66,21 +68,30 @@ struct EpochState {
 
 impl Holder {
     pub async fn run(self) {
-        let (mut sources, board) = (self.scope.sources.clone(), &self.scope.copier.fetches);
-        let (mut token, mut state) = (None, EpochState::default());
+        let (mut sources, board) = (self.scope.sources.clone(), &self.scope.cold.fetches);
+        let (mut token, mut state, tasks) = (None, EpochState::default(), &self.scope.cold.tasks);
         loop {
             if token != self.token() {
                 (token, state) = (self.token(), EpochState::default());
                 lock(&board.running).clear();
+                tasks.succeeded(TASK);
             }
             let pause = match token {
                 None => POLL_INTERVAL,
                 Some(_) => match self.run_round(&mut state).await {
                     Ok(pause) => {
                         state.failures = 0;
+                        tasks.succeeded(TASK);
                         pause
                     }
-                    Err(error) => self.report_failure(&error, &mut state.failures),
+                    Err(error) => {
+                        let pause = self.report_failure(&error, &mut state.failures);
+                        // Other errors are the cluster's, or a conflict among the rows.
+                        let own =
+                            if let BatchImportError::Failed(it) = error { Err(it) } else { Ok(()) };
+                        tasks.record(TASK, own);
+                        pause
+                    }
                 },
             };
             let lease_changed = async {
@@ -104,7 +115,7 @@ impl Holder {
 
     /// Gives each venue's round to the first fetch that has requests for it. Returns the pause before the next round.
     async fn run_round(&self, state: &mut EpochState) -> Result<Duration, BatchImportError> {
-        let board = &self.scope.copier.fetches.running;
+        let board = &self.scope.cold.fetches.running;
         let mut fetches = self.open_fetches().await?;
         if fetches.iter().all(|it| it.key == LOOKBACK) && self.begin_absence().await? {
             fetches = self.open_fetches().await?;
@@ -257,7 +268,7 @@ impl Holder {
         let note = super::absences::next_absence(&self.scope, &records).await;
         let Some(note) = note.map_err(WriterError::from)? else { return Ok(false) };
         self.audit(&note).await?;
-        self.submit_patiently(|| ImportJob::Note(note.clone())).await.map(|_| true)
+        self.submit_patiently(|| ImportJob::Note(note.clone().into())).await.map(|_| true)
     }
 
     async fn audit(&self, note: &ImportNote) -> Result<(), BatchImportError> {
@@ -297,7 +308,7 @@ impl Holder {
         let plan = Some(FetchPlan { omissions: status.omissions, ..fetch.plan.clone() });
         tracing::info!(scope = %self.scope.sink.scope(), id = note.id, has_failed, "fetch ended");
         self.scope
-            .submit(ImportJob::Note(ImportNote { phase, fetch: plan, ..note }))
+            .submit(ImportJob::Note(ImportNote { phase, fetch: plan, ..note }.into()))
             .await
             .map(drop)
     }
@@ -312,7 +323,7 @@ impl Holder {
         if *failures == 0 {
             tracing::warn!(scope = %self.scope.sink.scope(), problem, "a fetch is delayed; retrying");
         }
-        let mut running = lock(&self.scope.copier.fetches.running);
+        let mut running = lock(&self.scope.cold.fetches.running);
         for status in running.values_mut().filter(|it| it.state == FetchState::Running) {
             (status.problem, status.time_left) = (Some(problem.clone()), None);
         }

@@ -6,7 +6,7 @@ use crate::ingest::history::{HistoryError, TradeHistory, TradeWalk};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{Source, Trade};
 use crate::ingest::rest::{Priority, RestError};
-use crate::tiers::cold::writer::to_table_trade;
+use crate::tiers::cold::to_table_trade;
 use cryptorun_archive::import::batch::Group;
 use cryptorun_archive::import::candle_batch::{CandleGroup, check_candle};
 use cryptorun_archive::import::source::VenueName;

@@ -39,8 +39,8 @@ pub(super) struct Survey {
 
 impl Survey {
     pub async fn read(scope: &FetchScope) -> Result<Self, StoreError> {
-        let FetchScope { sink, session, copier, ledger, sources } = scope;
-        let read = copier
+        let FetchScope { sink, session, cold, ledger, sources } = scope;
+        let read = cold
             .versions
             .run_query(|store| Ok((store.external_spans(u64::MAX)?, store.ids(TRADES)?)));
         let (spans, trade_ids) = read.await?;

@@ -37,7 +37,7 @@ impl TableReplica {
         // Keep the files of versions that were rolled back into forks, because merging the forks needs those files.
         let forked = self.forked_versions().await.into_iter().flat_map(|entry| entry.version.files);
         let forked: BTreeSet<String> = forked.map(|file| file.path()).collect();
-        for table in self.copier.versions.run_query(|store| store.tables()).await? {
+        for table in self.cold.versions.run_query(|store| store.tables()).await? {
             self.clean_table(&table, seq, &forked).await?;
         }
         Ok(())
@@ -53,7 +53,7 @@ impl TableReplica {
             return Ok(());
         }
         let now = self.clock.wall();
-        let needed = self.copier.query_table(table, move |store, table| {
+        let needed = self.cold.query_table(table, move |store, table| {
             let Some(last) = store.last_up_to_seq(table, seq)? else { return Ok(None) };
             let now = last.version.at.min(now);
             let retention = store.retained_range(&last, now)?;
@@ -71,8 +71,8 @@ impl TableReplica {
         let old = move |folder: &Folder, table: &str| {
             folder.unreferenced_files(table, &needed, before, age_min)
         };
-        let old = self.copier.run_on_table_files(table, old).await?;
-        let sorted = self.copier.query_table(table, move |store, table| {
+        let old = self.cold.run_on_table_files(table, old).await?;
+        let sorted = self.cold.query_table(table, move |store, table| {
             let (mut replaced, mut strays) = (Vec::new(), Vec::new());
             for file in old {
                 if store.is_referenced(table, &file)? { &mut replaced } else { &mut strays }
@@ -96,7 +96,7 @@ impl TableReplica {
             unneeded.iter().try_for_each(|file: &DataFile| folder.remove(table, file))?;
             folder.prune_log(table, retention.first_version)
         };
-        let entries = self.copier.run_on_table_files(table, remove).await?;
+        let entries = self.cold.run_on_table_files(table, remove).await?;
         if files + entries > 0 {
             tracing::info!(%scope, table, files, entries, "cleaned up");
         }
@@ -110,13 +110,13 @@ impl TableReplica {
         let mut seq = last_replicated_seq(&self.sink, &self.session);
         for region in &others {
             let request = protocol::encode_request(&PositionRequest { scope: scope.clone() });
-            let regions = &self.copier.regions;
+            let regions = &self.cold.regions;
             let answer =
                 regions.call(&scope, region, POSITION, request, POSITION_REQUEST_TIMEOUT).await;
             let end =
                 answer.ok().and_then(|body| Some(protocol::decode_response(&body).ok()?.0.end));
             let Some(end) = end else { return Ok(None) };
-            let known = self.copier.versions.run_query(move |store| store.hash_at(end.seq)).await?;
+            let known = self.cold.versions.run_query(move |store| store.hash_at(end.seq)).await?;
             if end.seq > 0 && known != Some(end.hash) {
                 return Ok(None); // The peer is ahead, or on a fork that will be rolled back.
             }
@@ -141,7 +141,7 @@ impl TableReplica {
     ) -> Result<Vec<RegionName>, StoreError> {
         live.retain(|region| region != self.sink.region());
         let (now, absence_ms) = (self.clock.wall(), millis(RECORD_RETENTION));
-        let known = self.copier.versions.run_query(move |store| {
+        let known = self.cold.versions.run_query(move |store| {
             store.record_members(&live, now)?;
             store.members_since(WallTime(now.0.saturating_sub(absence_ms)))
         });

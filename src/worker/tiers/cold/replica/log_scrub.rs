@@ -6,6 +6,8 @@
 use super::{ReplicaError, TableReplica};
 use crate::storage::findings::StoredPart;
 use crate::storage::scrub_pace::{ScrubKey, ScrubPass};
+use crate::supervisor::BackgroundTask;
+use crate::tiers::cold::CHECKPOINT_INTERVAL;
 use crate::tiers::cold::checkpoints::{self, LogListing};
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::versions::{VersionEntry, VersionStore};
@@ -34,7 +36,7 @@ pub enum LogScrubDepth {
 impl TableReplica {
     pub(super) async fn keep_scrubbing_logs(&self) {
         let parts = [StoredPart::TableLog, StoredPart::Checkpoint];
-        let is_local = self.copier.folder.is_local();
+        let is_local = self.cold.folder.is_local();
         let interval = if is_local {
             LOCAL_SCRUB_INTERVAL.min(self.scan_interval)
         } else {
@@ -46,21 +48,15 @@ impl TableReplica {
             if !is_local && !is_damaged {
                 continue; // Skip tables in a bucket, because the periodic file scan already verifies their Delta logs.
             }
-            match self
-                .scrub_logs(
-                    if is_damaged { LogScrubDepth::All } else { LogScrubDepth::Newest },
-                    None,
-                )
-                .await
-            {
-                Ok(()) if is_damaged => {
-                    parts.iter().for_each(|part| self.sink.findings().dismiss(*part))
-                }
-                Ok(()) => {}
-                Err(error) => {
-                    tracing::warn!(scope = %self.sink.scope(), %error, "cannot scrub the tables' logs")
-                }
-            }
+            let depth = if is_damaged { LogScrubDepth::All } else { LogScrubDepth::Newest };
+            self.cold
+                .tasks
+                .retry(BackgroundTask::TableLogScrub, || self.scrub_logs(depth, None))
+                .await;
+            parts
+                .iter()
+                .filter(|_| is_damaged)
+                .for_each(|part| self.sink.findings().dismiss(*part));
         }
     }
 
@@ -89,7 +85,7 @@ impl TableReplica {
                 return Ok(());
             }
             let of = table.to_owned();
-            let listing = self.copier.run_on_folder(move |folder| folder.list_log(&of)).await?;
+            let listing = self.cold.run_on_folder(move |folder| folder.list_log(&of)).await?;
             let Some(shown) = self.remove_unexpected_log_files(table, &listing).await? else {
                 lock(&self.survivors).remove(table); // The next publication searches the log again.
                 return Ok(());
@@ -98,7 +94,7 @@ impl TableReplica {
         };
         let (of, first) = (table.to_owned(), self.retained_versions(table, shown).await?.start);
         let lengths = self
-            .copier
+            .cold
             .versions
             .run_query(move |store| store.entry_lengths(&of, first, shown))
             .await?;
@@ -111,7 +107,7 @@ impl TableReplica {
         };
         let suspects: Vec<u64> = lengths.into_iter().filter(is_suspect).map(|it| it.0).collect();
         // Restore the newest entries first, in small batches so that publishing is not blocked for long.
-        for numbers in suspects.rchunks(checkpoints::CHECKPOINT_INTERVAL as usize) {
+        for numbers in suspects.rchunks(CHECKPOINT_INTERVAL as usize) {
             let key = ScrubKey::new(format!("log {table} 1"), numbers[0], 0);
             self.run_scrub_step(
                 pass.as_deref_mut(),
@@ -171,7 +167,7 @@ impl TableReplica {
         table: &str,
         published: u64,
     ) -> Result<Range<u64>, ReplicaError> {
-        let first = self.copier.query_table(table, |store, table| match store.last(table)? {
+        let first = self.cold.query_table(table, |store, table| match store.last(table)? {
             Some(last) => Ok(store.retained_range(&last, last.version.at)?.first_version),
             None => Ok(0),
         });
@@ -209,7 +205,7 @@ impl TableReplica {
             }
             Ok(())
         };
-        Ok(self.copier.run_on_folder(restore).await?)
+        Ok(self.cold.run_on_folder(restore).await?)
     }
 
     async fn restore_checkpoint(
@@ -226,7 +222,7 @@ impl TableReplica {
         let exists = move |folder: &Folder, table: &str| {
             Ok(is_wanted || folder.checkpoint(table, number)?.is_some())
         };
-        if retained.contains(&number) && self.copier.run_on_table_files(table, exists).await? {
+        if retained.contains(&number) && self.cold.run_on_table_files(table, exists).await? {
             self.ensure_checkpoint(
                 table,
                 number,
@@ -244,7 +240,7 @@ impl TableReplica {
         table: &str,
         listing: &LogListing,
     ) -> Result<Option<u64>, ReplicaError> {
-        let count = self.copier.query_table(table, VersionStore::version_count).await?;
+        let count = self.cold.query_table(table, VersionStore::version_count).await?;
         let Some(seen) = lock(&self.inventories).get(table).map(|seen| seen.versions) else {
             return Ok(None);
         };
@@ -270,7 +266,7 @@ impl TableReplica {
             }
             Ok(true)
         };
-        if !self.copier.run_on_table_files(table, remove).await? {
+        if !self.cold.run_on_table_files(table, remove).await? {
             return Ok(None);
         }
         if let Some(seen) =

@@ -2,10 +2,12 @@
 //! is.
 
 use super::{FETCH_BATCH_BYTES, Inventory, ReplicaError, TableReplica};
+use crate::storage::fenced_log::proofs::Proofs;
 use crate::storage::fenced_log::store::StoreError;
 use crate::storage::findings::StoredPart;
+use crate::tiers::cold::CHECKPOINT_INTERVAL;
 use crate::tiers::cold::checkpoints::{self, checkpoint_name, pointer_name};
-use crate::tiers::cold::copier::{CopyError, MissingFile};
+use crate::tiers::cold::errors::{CopyError, MissingFile};
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::versions::{VersionEntry, VersionStore, decode_record_entries};
 use crate::tiers::cold::{TABLES, last_replicated_seq};
@@ -37,7 +39,7 @@ impl TableReplica {
         // Also include the tables that only the last scan knows: a rollback into a fork can remove all of a table's
         // versions from the store while they are still published.
         let mut tables: BTreeSet<String> = lock(&self.inventories).keys().cloned().collect();
-        tables.extend(self.copier.versions.run_query(|store| store.tables()).await?);
+        tables.extend(self.cold.versions.run_query(|store| store.tables()).await?);
         for table in TABLES {
             self.search_once(table).await?;
             tables.extend(self.is_frozen(table).then(|| table.to_owned()));
@@ -46,7 +48,7 @@ impl TableReplica {
             self.search_once(&table).await?;
             let has_thawed = self.advance_survivors(&table).await?;
             let survivors = self.survivors_of(&table).map(|it| it.numbers);
-            let ends = self.copier.query_table(&table, move |store, table| {
+            let ends = self.cold.query_table(&table, move |store, table| {
                 Ok((store.version_count(table)?, store.last_up_to_seq(table, upto)?))
             });
             let (count, settled) = ends.await?;
@@ -58,14 +60,14 @@ impl TableReplica {
                 // A frozen table's new versions are published only to the API's readers.
                 (_, Some(numbers)) => known.unwrap_or(numbers.start).min(count),
                 (Some(published), None) => published,
-                (None, None) => self.copier.run_on_table_files(&table, count_published).await?,
+                (None, None) => self.cold.run_on_table_files(&table, count_published).await?,
             };
             while survivors.is_none()
                 && published > 0
                 && self.was_rolled_back(&table, published - 1).await?
             {
                 let (of, number) = (table.clone(), published - 1);
-                self.copier.run_on_folder(move |folder| folder.unpublish(&of, number)).await?;
+                self.cold.run_on_folder(move |folder| folder.unpublish(&of, number)).await?;
                 tracing::warn!(scope = %self.sink.scope(), table, number, "a table version was rolled back");
                 (published, known) = (number, None);
                 lock(&self.checkpoints).retain(|(of, _), _| *of != table);
@@ -93,6 +95,18 @@ impl TableReplica {
             }
         }
         *has_read_folder = true;
+        let view = self.sink.view();
+        let proven_to = match upto == view.end.seq {
+            true => view.proofs.newest(),
+            false => self
+                .cold
+                .versions
+                .run_query(move |store| Proofs::read_from_store(&*store, upto))
+                .await?
+                .newest(),
+        };
+        let mut published_to = lock(&self.published_to);
+        *published_to = proven_to.or(*published_to);
         Ok(has_gaps)
     }
 
@@ -101,14 +115,14 @@ impl TableReplica {
     async fn last_published_seq(&self) -> Result<u64, ReplicaError> {
         let mut seq = 0;
         for table in TABLES {
-            let known = self.copier.query_table(table, VersionStore::version_count).await?;
+            let known = self.cold.query_table(table, VersionStore::version_count).await?;
             let count = move |folder: &Folder| folder.published_count(table, known);
-            if let Some(number) = self.copier.run_on_folder(count).await?.min(known).checked_sub(1)
+            if let Some(number) = self.cold.run_on_folder(count).await?.min(known).checked_sub(1)
                 && let Some(entry) = self.version(table, number).await?
-                && self.copier.run_on_folder(move |folder| folder.is_published(&entry)).await?
+                && self.cold.run_on_folder(move |folder| folder.is_published(&entry)).await?
             {
                 let found =
-                    self.copier.query_table(table, move |store, table| store.seq_of(table, number));
+                    self.cold.query_table(table, move |store, table| store.seq_of(table, number));
                 seq = seq.max(found.await?.unwrap_or(0));
             }
         }
@@ -127,7 +141,7 @@ impl TableReplica {
         forked.retain(|it| it.table == table && it.version.number == number);
         let Some(stored) = stored else { return Ok(!forked.is_empty()) };
         for entry in forked.into_iter().filter(|it| it.bytes != stored.bytes) {
-            if self.copier.run_on_folder(move |folder| folder.is_published(&entry)).await? {
+            if self.cold.run_on_folder(move |folder| folder.is_published(&entry)).await? {
                 return Ok(true);
             }
         }
@@ -157,7 +171,7 @@ impl TableReplica {
 
     async fn write_entry(&self, entry: VersionEntry) -> Result<(), ReplicaError> {
         if !self.is_frozen(&entry.table) {
-            self.copier.run_on_folder(move |folder| folder.publish(&entry)).await?;
+            self.cold.run_on_folder(move |folder| folder.publish(&entry)).await?;
         }
         Ok(())
     }
@@ -172,7 +186,7 @@ impl TableReplica {
         let mut has_gaps = false;
         // When far behind, publish the newest versions first. With a checkpoint, readers need no earlier entries.
         let begins = checkpoints::latest_checkpoint_version(last + 1)
-            .filter(|it| *it >= *published + checkpoints::CHECKPOINT_INTERVAL);
+            .filter(|it| *it >= *published + CHECKPOINT_INTERVAL);
         if let Some(number) = begins
             && let Some(entry) = self.version(table, number).await?
         {
@@ -193,7 +207,7 @@ impl TableReplica {
             let (mut ready, mut files, mut bytes) = (Vec::new(), Vec::new(), 0);
             for entry in page {
                 let read = move |store: &mut VersionStore| Ok((store.needed_files(&entry)?, entry));
-                let (needed, entry) = self.copier.versions.run_query(read).await?;
+                let (needed, entry) = self.cold.versions.run_query(read).await?;
                 bytes += needed.iter().map(|file| file.bytes).sum::<u64>();
                 files.extend(needed.into_iter().map(|file| MissingFile::new(table, file)));
                 ready.push(entry);
@@ -239,10 +253,10 @@ impl TableReplica {
         let left =
             self.compact_again(&table, missing.iter().map(|it| it.file.clone()).collect()).await;
         missing.retain(|it| left.contains(&it.file));
-        let live = self.copier.live_files(&table).await?;
+        let live = self.cold.live_files(&table).await?;
         let find = move |folder: &Folder, table: &str| folder.find_missing_files(table, live);
         let is_whole =
-            self.copier.run_on_table_files(&table, find).await.is_ok_and(|it| it.is_empty());
+            self.cold.run_on_table_files(&table, find).await.is_ok_and(|it| it.is_empty());
         Ok((!missing.is_empty() && !is_whole).then_some(CopyError(missing)))
     }
 
@@ -250,8 +264,8 @@ impl TableReplica {
     /// missing, which keep the other regions from copying these versions.
     pub(super) async fn repair_unreplicated_files(&self) -> Result<Vec<MissingFile>, ReplicaError> {
         let (upto, mut missing) = (last_replicated_seq(&self.sink, &self.session), Vec::new());
-        for table in self.copier.versions.run_query(|store| store.tables()).await? {
-            let unreplicated = self.copier.query_table(&table, move |store, table| {
+        for table in self.cold.versions.run_query(|store| store.tables()).await? {
+            let unreplicated = self.cold.query_table(&table, move |store, table| {
                 let replicated_at = store.last_up_to_seq(table, upto)?.map(|it| it.version.at);
                 let live = store.live_files(table)?.into_iter();
                 Ok(live
@@ -261,7 +275,7 @@ impl TableReplica {
             });
             let files = unreplicated.await?;
             let find = move |folder: &Folder, table: &str| folder.find_missing_files(table, files);
-            let absent = self.copier.run_on_table_files(&table, find).await?;
+            let absent = self.cold.run_on_table_files(&table, find).await?;
             missing.extend(
                 self.repair(&table, absent)
                     .await
@@ -295,7 +309,7 @@ impl TableReplica {
         entry: &VersionEntry,
     ) -> Result<Vec<(DataFile, WallTime)>, StoreError> {
         let (table, at) = (entry.table.clone(), entry.version.at);
-        let files = self.copier.versions.run_query(move |store| store.files(&table, at)).await?;
+        let files = self.cold.versions.run_query(move |store| store.files(&table, at)).await?;
         let files = files.into_iter().filter(|kept| kept.is_live_at(at));
         Ok(files.map(|kept| (kept.file, kept.since)).collect())
     }
@@ -317,7 +331,7 @@ impl TableReplica {
                 if is_last { folder.read_checkpoint_pointer(&of)? } else { None },
             ))
         };
-        let (found, found_pointer) = self.copier.run_on_folder(read).await?;
+        let (found, found_pointer) = self.cold.run_on_folder(read).await?;
         let (known, found) = (lock(&self.checkpoints).get(&key).cloned(), found.map(Bytes::from));
         let is_intact = |known: &WrittenCheckpoint| {
             found.as_ref().is_some_and(|found| Hash::of(found) == known.hash)
@@ -347,7 +361,7 @@ impl TableReplica {
         let damaged = is_damaged.then(|| checkpoint_name(table, number));
         let damaged = damaged.or(is_pointer_damaged.then(|| pointer_name(table)));
         if let Some(name) = &damaged {
-            let cause = format!("{} is damaged or missing", self.copier.folder.table_address(name));
+            let cause = format!("{} is damaged or missing", self.cold.folder.table_address(name));
             self.sink.findings().found(StoredPart::Checkpoint, cause);
         }
         let written =
@@ -361,7 +375,7 @@ impl TableReplica {
                 false => Ok(()),
             }
         };
-        self.copier.run_on_table_files(table, write).await?;
+        self.cold.run_on_table_files(table, write).await?;
         lock(&self.checkpoints).insert(key, written);
         if damaged.is_some() {
             self.sink
@@ -382,7 +396,7 @@ impl TableReplica {
         }
         let (of, files) =
             (table.to_owned(), checkpoint::parse_data_files(found).unwrap_or_default());
-        Ok(self.copier.versions.run_query(move |store| store.is_any_lost(&of, &files)).await?)
+        Ok(self.cold.versions.run_query(move |store| store.is_any_lost(&of, &files)).await?)
     }
 
     /// Builds the contents of a version's checkpoint and of the `_last_checkpoint` file that points to it.
@@ -392,14 +406,14 @@ impl TableReplica {
         number: u64,
     ) -> Result<Option<(Vec<u8>, Vec<u8>)>, ReplicaError> {
         let Some(entry) = self.version(table, number).await? else { return Ok(None) };
-        self.copier.query_table(table, VersionStore::verify_files).await?;
+        self.cold.query_table(table, VersionStore::verify_files).await?;
         let (files, at) = (self.files_of(&entry).await?, entry.version.at);
-        let metadata = self.copier.query_table(table, move |store, table| {
+        let metadata = self.cold.query_table(table, move |store, table| {
             Ok(store.settings(table, at)?.zip(store.schema(table, at)?))
         });
         let Some((settings, schema)) = metadata.await? else { return Ok(None) };
         let since = WallTime(at.0.saturating_sub(settings.retention_s.saturating_mul(1000)));
-        let kept = self.copier.query_table(table, move |store, table| store.files(table, since));
+        let kept = self.cold.query_table(table, move |store, table| store.files(table, since));
         let live: BTreeSet<&DataFile> = files.iter().map(|(file, _)| file).collect();
         let removed = kept.await?.into_iter().filter(|it| !live.contains(&it.file));
         let removed = removed.filter_map(|it| Some((it.file, it.until.filter(|end| *end <= at)?)));

@@ -16,7 +16,7 @@ impl TableReplica {
                 let are_here = folder.find_missing_files(table, inputs.clone())?.is_empty();
                 Ok(are_here.then(|| folder.merge(table, &inputs, &|| false).ok()).flatten())
             };
-            let merged = self.copier.run_on_table_files(table, merge).await.ok().flatten();
+            let merged = self.cold.run_on_table_files(table, merge).await.ok().flatten();
             rebuilt.extend(merged.map(|it| it.hash).filter(|hash| *hash == file.hash));
         }
         missing.into_iter().filter(|file| !rebuilt.contains(&file.hash)).collect()
@@ -41,7 +41,7 @@ impl TableReplica {
                 let Some(entry) = store.last_at(table, count, kept.since)? else { continue };
                 // A version lists the inputs of each of its files in turn.
                 let mut inputs = entry.version.replaced.iter();
-                for file in entry.version.files.iter().filter(|_| !entry.version.notes.corrects) {
+                for file in entry.version.files.iter().filter(|_| !entry.version.note.corrects()) {
                     let (mut own, mut rows) = (Vec::new(), 0);
                     while rows < file.rows
                         && let Some(input) = inputs.next()
@@ -56,6 +56,6 @@ impl TableReplica {
             }
             Ok(found)
         };
-        Ok(self.copier.query_table(table, find).await?)
+        Ok(self.cold.query_table(table, find).await?)
     }
 }

@@ -100,7 +100,7 @@ impl TableReplica {
             return Ok(());
         }
         // A worker with an empty store usually copies it from another region, so it does not read the whole log yet.
-        let is_empty = self.copier.query_table(table, VersionStore::version_count).await? == 0;
+        let is_empty = self.cold.query_table(table, VersionStore::version_count).await? == 0;
         let ForeignEntries { first, entries } = self.read_foreign_entries(table, is_empty).await?;
         let survivors = entries.first().map(|newest| Survivors {
             numbers: first..newest.version.number + 1,
@@ -144,7 +144,7 @@ impl TableReplica {
         {
             return Ok(true);
         }
-        let Some(last) = self.copier.query_table(&newest.table, VersionStore::last).await? else {
+        let Some(last) = self.cold.query_table(&newest.table, VersionStore::last).await? else {
             return Ok(false);
         };
         if last.version.number >= newest.version.number {
@@ -154,7 +154,7 @@ impl TableReplica {
             let shown = read_version(folder, &last.table, last.version.number)?;
             Ok(shown.is_some_and(|it| !is_same_commit(&it.version, &last.version)))
         };
-        Ok(self.copier.run_on_folder(differs).await?)
+        Ok(self.cold.run_on_folder(differs).await?)
     }
 
     /// Adds a table's survivors to the fork. Returns the first of their numbers, and when the fork last grew.
@@ -167,7 +167,7 @@ impl TableReplica {
         for page in entries.chunks(VERSIONS_PER_FORK_RECORD) {
             let page = page.to_vec();
             let page =
-                self.copier.run_on_folder(move |folder| with_intact_files(folder, page)).await?;
+                self.cold.run_on_folder(move |folder| with_intact_files(folder, page)).await?;
             if page.is_empty() {
                 continue;
             }
@@ -206,7 +206,7 @@ impl TableReplica {
                 .rev()
                 .try_for_each(|(number, _)| folder.unpublish(table, *number))
         };
-        self.copier.run_on_table_files(table, unpublish).await?;
+        self.cold.run_on_table_files(table, unpublish).await?;
         lock(&self.checkpoints).retain(|(of, _), _| of != table);
         lock(&self.survivors).insert(table.to_owned(), None);
         tracing::warn!(scope = %self.sink.scope(), table, first, "the table's newer versions were unpublished, and stay in the fork");
@@ -237,7 +237,7 @@ impl TableReplica {
         table: &str,
         is_newest_enough: bool,
     ) -> Result<ForeignEntries, ReplicaError> {
-        let listed = self.copier.run_on_table_files(table, Folder::entry_lengths).await?;
+        let listed = self.cold.run_on_table_files(table, Folder::entry_lengths).await?;
         let numbers: Vec<u64> = listed.into_keys().rev().collect();
         let (rolled_back, _) = self.forked_heads(|token| token != Token::NONE).await;
         let (mut found, mut expected_head) = (ForeignEntries::default(), None);
@@ -248,7 +248,7 @@ impl TableReplica {
             let read = move |folder: &Folder, table: &str| {
                 folder.map_items(&numbers, |number| read_version(folder, table, *number))
             };
-            for entry in self.copier.run_on_table_files(table, read).await?.into_iter().flatten() {
+            for entry in self.cold.run_on_table_files(table, read).await?.into_iter().flatten() {
                 let number = entry.version.number;
                 let stored = self.version(table, number).await?;
                 if stored.is_some_and(|it| is_same_commit(&it.version, &entry.version)) {
@@ -260,7 +260,7 @@ impl TableReplica {
                     let links = move |folder: &Folder, table: &str| {
                         continues_log(folder, table, number, before.as_ref())
                     };
-                    self.copier.run_on_table_files(table, links).await?
+                    self.cold.run_on_table_files(table, links).await?
                 };
                 expected_head = Some(entry.version.previous_hash);
                 if is_linked && !rolled_back.contains(&entry.head()) {

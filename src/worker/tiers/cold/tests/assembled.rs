@@ -18,7 +18,7 @@ async fn scrub_finds_flipped_bit_and_counts_it_against_the_slo() {
     let lab = TestWorkers::start_three([BTC; 3]);
     lab.run(70, &[BTC]).await;
     let west = lab.site(WEST);
-    let oldest = west.tables().copier.live_files("trades").await.unwrap().remove(0);
+    let oldest = west.tables().cold.live_files("trades").await.unwrap().remove(0);
     let path = PathBuf::from(format!("cold-global/trades/{}", oldest.path()));
     let mut bytes = west.disk.read(&path).unwrap();
     bytes[100] ^= 1;
@@ -51,7 +51,7 @@ async fn holder_without_followers_publishes_nothing_and_rejects_imports() {
     let (sink, work) =
         (&east.handle(&cold()).sink, ImportJob::Batch(batch(1, group_with_ids(1..9))));
     let imported =
-        east.tables().copier.submit(sink, &east.shared.session, work, async || Ok(())).await;
+        east.tables().cold.submit(sink, &east.shared.session, work, async || Ok(())).await;
     assert!(matches!(imported, Err(BatchImportError::NotReplicated)), "{imported:?}");
     lab.run(6, &[]).await;
     let mut report = ScopeReport::default();
@@ -67,10 +67,10 @@ async fn an_import_whose_audit_entry_fails_changes_nothing() {
     let (sink, work) =
         (&east.handle(&cold()).sink, ImportJob::Batch(batch(1, group_with_ids(1..9))));
     let audit = async || Err(BatchImportError::AuditFailed("no quorum".to_owned()));
-    let imported = east.tables().copier.submit(sink, &east.shared.session, work, audit).await;
+    let imported = east.tables().cold.submit(sink, &east.shared.session, work, audit).await;
     assert!(matches!(imported, Err(BatchImportError::AuditFailed(_))), "{imported:?}");
     lab.run(10, &[]).await;
-    let ids = east.tables().copier.versions.run_query(|store| store.ids("trades")).await;
+    let ids = east.tables().cold.versions.run_query(|store| store.ids("trades")).await;
     assert!(ids.unwrap().is_empty());
 }
 
@@ -90,7 +90,7 @@ async fn version_that_is_replicated_during_a_scan_is_published() {
     let lab = TestWorkers::start_three([BTC; 3]);
     lab.run(22, &[BTC]).await;
     let east = lab.site(EAST);
-    let committed = east.tables().copier.versions.run_query(|it| it.version_count("trades")).await;
+    let committed = east.tables().cold.versions.run_query(|it| it.version_count("trades")).await;
     assert_eq!(east.tables().inventory()["trades"].versions, committed.unwrap());
 }
 

@@ -140,7 +140,7 @@ type Rows = BTreeMap<(String, String, u64), (i32, CandleValues)>;
 impl Site {
     async fn rows(&self, table: &'static str) -> Rows {
         let mut rows = Rows::new();
-        for file in self.copier.live_files(table).await.unwrap() {
+        for file in self.cold.live_files(table).await.unwrap() {
             let path = self.folder.path().join(table).join(file.path());
             let file = SerializedFileReader::new(std::fs::File::open(path).unwrap()).unwrap();
             for row in file.get_row_iter(None).unwrap().map(Result::unwrap) {
@@ -256,7 +256,7 @@ async fn longer_candles_match_their_minutes_across_holder_changes() {
             if market.random.below(12) == 0 {
                 // Switch to a new holder, which may lack the last few records.
                 let seq = site.sink.view().end.seq.saturating_sub(market.random.below(5));
-                let hash = site.copier.versions.run_query(move |store| store.hash_at(seq)).await;
+                let hash = site.cold.versions.run_query(move |store| store.hash_at(seq)).await;
                 let start = Position { seq, hash: hash.unwrap().unwrap() };
                 epoch += 1;
                 site.join_epoch(epoch, EAST, start).await;
@@ -277,7 +277,7 @@ async fn rollup_waits_for_lost_file_then_marks_candles_incomplete() {
         assert_eq!(site.commit(&mut writer).await, 1);
         market.trade_until(START_MINUTE + 5).await;
         if is_lost {
-            let path = site.copier.live_files(CANDLES).await.unwrap()[0].path();
+            let path = site.cold.live_files(CANDLES).await.unwrap()[0].path();
             std::fs::remove_file(site.folder.path().join(CANDLES).join(&path)).unwrap();
             assert_eq!(site.commit(&mut writer).await, 0, "candles wait for the missing file");
             site.replica.mark_lost(&path).await.unwrap();
@@ -306,7 +306,7 @@ async fn continue_table(first: impl FnOnce(Version) -> VersionEntry) -> (Site, W
         assert_eq!(site.commit(&mut writer).await, 1);
     }
     let entries =
-        site.copier.versions.run_query(|store| store.versions(TRADES, 0, u64::MAX, 9)).await;
+        site.cold.versions.run_query(|store| store.versions(TRADES, 0, u64::MAX, 9)).await;
     let declared = entries.unwrap().into_iter().map(|entry| entry.version.settings.is_some());
     assert_eq!(declared.collect::<Vec<_>>(), [true, true, false], "settings are restated once");
     (site, at)
@@ -318,7 +318,7 @@ async fn schema_evolution_keeps_unknown_columns_and_adds_missing_ones() {
     let old = format!(r#"{{"fields":[{},{}]}}"#, field("venue"), field("fee"));
     let (site, at) =
         continue_table(|version| VersionEntry::with_schema(TRADES, version, &old)).await;
-    let schema_at = |at| site.copier.versions.run_query(move |store| store.schema(TRADES, at));
+    let schema_at = |at| site.cold.versions.run_query(move |store| store.schema(TRADES, at));
     assert_eq!(schema_at(at).await.unwrap(), Some(old), "a checkpoint uses its version's schema");
     let now = schema_at(WallTime(u64::MAX)).await.unwrap().unwrap();
     assert!(["venue", "fee", "price", "comment"].iter().all(|word| now.contains(word)), "{now}");
@@ -334,6 +334,6 @@ async fn table_from_earlier_release_gains_the_statistics_columns_setting() {
     })
     .await;
     let stated =
-        site.copier.versions.run_query(|store| store.settings_entry(TRADES, WallTime(u64::MAX)));
+        site.cold.versions.run_query(|store| store.settings_entry(TRADES, WallTime(u64::MAX)));
     assert!(String::from_utf8_lossy(&stated.await.unwrap().unwrap().bytes).contains(SETTING));
 }

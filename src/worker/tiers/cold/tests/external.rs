@@ -6,7 +6,7 @@ use crate::testkit::imports::{
     DAY_US, batch, candle_batch, daily, group_with_ids, import_note, stored_candles, stored_spans,
 };
 use crate::tiers::cold::import::{BatchImportError, CandleBatch, ImportBatch, ImportJob};
-use cryptorun_archive::delta::version::ImportNote;
+use cryptorun_archive::delta::note::ImportNote;
 use cryptorun_archive::import::candle_batch::CandleGroup;
 use cryptorun_archive::imports::{ImportKind, ImportPhase};
 use cryptorun_archive::tables::candles::{CandleOrigin, TableCandle};
@@ -22,16 +22,16 @@ fn days(symbol: &str, days: Range<u64>) -> CandleGroup {
 }
 
 fn spans(site: &Site, versions: u64) -> Vec<(u64, u64)> {
-    let spans = stored_spans(&site.copier, versions).into_iter();
+    let spans = stored_spans(&site.cold, versions).into_iter();
     spans.map(|(first, end)| (first - FIRST_DAY, end - FIRST_DAY)).collect()
 }
 
 fn all_candles(site: &Site) -> Vec<TableCandle> {
-    stored_candles(&site.copier, BTC, 0..u64::MAX)
+    stored_candles(&site.cold, BTC, 0..u64::MAX)
 }
 
 fn states(site: &Site) -> Vec<String> {
-    let imports = site.copier.versions.run_query_blocking(|store| store.imports()).unwrap();
+    let imports = site.cold.versions.run_query_blocking(|store| store.imports()).unwrap();
     imports.into_iter().map(|it| it.state).collect()
 }
 
@@ -51,10 +51,10 @@ async fn candles_of_many_pairs_fill_one_file_per_month_in_both_regions() {
     assert_eq!(holder.import_candles(candle_batch(1, groups.clone())).await, [720, 0, 0]);
     assert_eq!(holder.import_candles(candle_batch(1, groups.clone())).await, [0, 720, 0]);
     catch_up(&mut follower).await;
-    let files = west.copier.live_files(EXTERNAL).await.unwrap();
+    let files = west.cold.live_files(EXTERNAL).await.unwrap();
     assert!(files.len() == 24 && files.iter().all(|it| it.date.ends_with("-01")), "{files:?}");
     let mid_month = (FIRST_DAY + 45) * DAY_US..(FIRST_DAY + 100) * DAY_US;
-    assert_eq!(stored_candles(&west.copier, "C7/USD", mid_month), groups[7].rows[45..100]);
+    assert_eq!(stored_candles(&west.cold, "C7/USD", mid_month), groups[7].rows[45..100]);
 
     let found = west.replica.scan(ScanOptions::default()).await.unwrap().remove(EXTERNAL).unwrap();
     assert_eq!((found.versions, found.rows), (1, 36_000));
@@ -98,8 +98,8 @@ async fn a_revert_after_compaction_removes_only_the_rows_and_spans_of_its_import
     for pair in 0..32 {
         holder.import_candles(candle_batch(2, vec![days(&format!("C{pair}/USD"), 0..3)])).await;
     }
-    while east.copier.live_files(EXTERNAL).await.unwrap().len() > 3 {
-        east.copier.imports.work_available.notified().await;
+    while east.cold.live_files(EXTERNAL).await.unwrap().len() > 3 {
+        east.cold.imports.work_available.notified().await;
         let ready = holder.import_work().await;
         if ready.row_count > 0 {
             east.write(ready).await;
@@ -109,14 +109,14 @@ async fn a_revert_after_compaction_removes_only_the_rows_and_spans_of_its_import
 
     holder.revert(1).await;
     assert_eq!(all_candles(&east), [days(BTC, 20..21).rows, days(BTC, 40..50).rows].concat());
-    assert_eq!(stored_candles(&east.copier, "C9/USD", 0..u64::MAX).len(), 3);
+    assert_eq!(stored_candles(&east.cold, "C9/USD", 0..u64::MAX).len(), 3);
     assert_eq!(spans(&east, u64::MAX), [(20, 21), (40, 50)]);
     assert_eq!((spans(&east, 1), spans(&east, 0)), (vec![(0, 40)], vec![]));
-    let imports = east.copier.versions.run_query_blocking(|store| store.imports()).unwrap();
+    let imports = east.cold.versions.run_query_blocking(|store| store.imports()).unwrap();
     let counts: Vec<_> =
         imports.iter().map(|it| (it.state.as_str(), it.candles, it.removed)).collect();
     assert_eq!(counts, [("stored", 107, 0), ("reverted", 39, 39)]);
-    let changes = east.copier.versions.run_query_blocking(|it| it.import_changes()).unwrap();
+    let changes = east.cold.versions.run_query_blocking(|it| it.import_changes()).unwrap();
     assert_eq!(
         (changes.len(), changes.get("kraken:BTC/USD").map(|it| it.last)),
         (33, imports[1].updated)
@@ -142,11 +142,11 @@ async fn spans_follow_rollbacks_and_lost_files() {
 
     let mut holder =
         Holder { site: &west, writer: west.begin_writing(None).await, token: token(2) };
-    let february = west.copier.live_files(EXTERNAL).await.unwrap().remove(1);
+    let february = west.cold.live_files(EXTERNAL).await.unwrap().remove(1);
     for site in [&east, &west] {
-        site.copier.folder.remove(EXTERNAL, &february).unwrap();
+        site.cold.folder.remove(EXTERNAL, &february).unwrap();
     }
-    west.copier.pending_losses.add(EXTERNAL, february);
+    west.cold.pending_losses.add(EXTERNAL, february);
     west.write_as(token(2), holder.writer.next_maintenance_write(token(2)).await.unwrap()).await;
     assert_eq!(spans(&west, u64::MAX), [(0, 31), (59, 70)]);
     assert_eq!(holder.import_candles(candle_batch(2, vec![days(BTC, 0..70)])).await, [28, 42, 0]);
@@ -164,7 +164,7 @@ async fn an_import_is_stored_only_after_its_end_and_its_candles() {
     holder.run_job(trades(20..30)).await.unwrap();
     assert_eq!(states(&east), ["running"]);
     holder
-        .run_job(ImportJob::Note(note(ImportKind::Trades, 1, ImportPhase::Finished)))
+        .run_job(ImportJob::Note(note(ImportKind::Trades, 1, ImportPhase::Finished).into()))
         .await
         .unwrap();
     holder.run_job(trades(30..40)).await.unwrap();
@@ -174,7 +174,7 @@ async fn an_import_is_stored_only_after_its_end_and_its_candles() {
 
     east.clock.advance(Duration::from_secs(1));
     for (phase, state) in [(ImportPhase::Open, "running"), (ImportPhase::Stopped, "unfinished")] {
-        holder.run_job(ImportJob::Note(note(ImportKind::Fetch, 2, phase))).await.unwrap();
+        holder.run_job(ImportJob::Note(note(ImportKind::Fetch, 2, phase).into())).await.unwrap();
         assert_eq!(states(&east), [state, "stored"]);
     }
     holder.revert(2).await;

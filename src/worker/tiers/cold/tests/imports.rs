@@ -4,7 +4,7 @@ use super::*;
 use crate::query::history::TableSnapshot;
 use crate::testkit::imports::{batch, group_with_ids, import_note};
 use crate::tiers::cold::import::{BatchImportError, ImportBatch, ImportJob, ImportJobResult};
-use cryptorun_archive::delta::version::ImportNote;
+use cryptorun_archive::delta::note::ImportNote;
 use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::import::batch::Group;
 use cryptorun_archive::interval::Interval;
@@ -42,13 +42,13 @@ impl Holder<'_> {
             if !self.writer.is_step_running() {
                 return ready;
             }
-            self.site.copier.imports.work_available.notified().await;
+            self.site.cold.imports.work_available.notified().await;
         }
     }
 
     pub async fn run_job(&mut self, work: ImportJob) -> Result<ImportJobResult, BatchImportError> {
         let (answer, mut answered) = oneshot::channel();
-        self.site.copier.imports.add(work, answer).unwrap();
+        self.site.cold.imports.add(work, answer).unwrap();
         let ready = self.import_work().await;
         if ready.row_count > 0 {
             assert!(answered.try_recv().is_err(), "nothing is acknowledged before it is written");
@@ -74,15 +74,15 @@ impl Holder<'_> {
 }
 
 fn history(site: &Site) -> TableSnapshot {
-    TableSnapshot::open(site.copier.clone(), Arc::default(), u64::MAX, None).unwrap()
+    TableSnapshot::open(site.cold.clone(), Arc::default(), u64::MAX, None).unwrap()
 }
 
 /// Returns the table's trades. First checks that the candles of each interval count all of them except the `live`
 /// trades that were not imported.
 fn trades(site: &Site, live: u64) -> Vec<Row> {
     let (history, mut rows) = (history(site), Vec::new());
-    for kept in site.copier.versions.run_query_blocking(|store| store.live_files(TRADES)).unwrap() {
-        let bytes = site.copier.folder.read_whole(TRADES, &kept.file).unwrap();
+    for kept in site.cold.versions.run_query_blocking(|store| store.live_files(TRADES)).unwrap() {
+        let bytes = site.cold.folder.read_whole(TRADES, &kept.file).unwrap();
         trades::read_runs(bytes, kept.file.hash, |run| rows.extend(run.trades.iter())).unwrap();
     }
     for interval in [Interval::Minute].into_iter().chain(Interval::ABOVE_ONE_MINUTE) {
@@ -129,7 +129,7 @@ async fn trades_are_deduplicated_across_imports_feeds_and_holders() {
     ids.sort_unstable();
     let without_ids = group_without_ids(60..70).trades.ids().to_vec();
     assert_eq!(ids, (80..120).chain(without_ids).collect::<Vec<_>>());
-    let imports = west.copier.versions.run_query_blocking(|store| store.imports()).unwrap();
+    let imports = west.cold.versions.run_query_blocking(|store| store.imports()).unwrap();
     let states: Vec<_> = imports.iter().map(|it| (it.state.as_str(), it.removed)).collect();
     assert_eq!(states, [("stored", 0), ("stored", 0), ("reverted", 20), ("stored", 0)]);
 }
@@ -234,7 +234,7 @@ async fn the_writer_commits_during_a_revert_and_a_step_that_it_overtakes_is_repe
     }
     let (answer, answered) = oneshot::channel();
     let note = ImportNote { reverts: true, ..import_note(1) };
-    east.copier.imports.add(ImportJob::Revert(note), answer).unwrap();
+    east.cold.imports.add(ImportJob::Revert(note), answer).unwrap();
     assert_eq!(holder.writer.import(token(1)).await.unwrap().row_count, 0);
     assert!(holder.writer.is_step_running());
 
@@ -259,8 +259,8 @@ async fn csv_copies_are_replicated_and_removed_on_revert() {
     holder.import(1, old).await;
     east.write(holder.writer.next_maintenance_write(token(1)).await.unwrap()).await;
     catch_up(&mut follower).await;
-    let [copy] = &west.copier.live_files(TRADES_CSV).await.unwrap()[..] else { panic!("one copy") };
-    let text = west.copier.folder.read(TRADES_CSV, &copy.path(), 0, 999).unwrap();
+    let [copy] = &west.cold.live_files(TRADES_CSV).await.unwrap()[..] else { panic!("one copy") };
+    let text = west.cold.folder.read(TRADES_CSV, &copy.path(), 0, 999).unwrap();
     let text = String::from_utf8(text).unwrap();
     assert!(copy.path().ends_with(".csv"));
     assert_eq!(copy.symbols, Some(("BTC/USD".into(), "BTC/USD".into())));
@@ -270,7 +270,7 @@ async fn csv_copies_are_replicated_and_removed_on_revert() {
     );
     holder.revert(1).await;
     east.write(holder.writer.next_maintenance_write(token(1)).await.unwrap()).await;
-    assert_eq!(east.copier.live_files(TRADES_CSV).await.unwrap(), []);
+    assert_eq!(east.cold.live_files(TRADES_CSV).await.unwrap(), []);
 }
 
 proptest! {

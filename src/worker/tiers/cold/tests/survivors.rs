@@ -37,7 +37,7 @@ async fn restore_beside_newer_table(region: &'static str) -> TestWorkers {
     for ids in [1..11, 11..IMPORTED + 1] {
         let work = ImportJob::Batch(batch(1, group_with_ids(ids.map(|it| it + 5_000_000))));
         let (sink, session) = (&east.handle(&cold()).sink, &east.shared.session);
-        let submitted = east.tables().copier.submit(sink, session, work, async || Ok(()));
+        let submitted = east.tables().cold.submit(sink, session, work, async || Ok(()));
         tokio::join!(submitted, before.run(5, &[])).0.unwrap();
     }
     let lab = TestWorkers::new();
@@ -125,12 +125,12 @@ async fn table_thaws_without_a_fork_when_the_store_catches_up() {
 #[tokio::test(start_paused = true)]
 async fn compacted_file_that_no_region_has_is_rebuilt_from_its_inputs() {
     let lab = TestWorkers::start_three([BTC; 3]);
-    let copier = lab.site(EAST).tables().copier.clone();
+    let cold = lab.site(EAST).tables().cold.clone();
     let mut compacted = None;
     for _ in 0..100 {
         lab.run(5, &[BTC]).await;
         let live =
-            copier.query_table("trades", |store, table| store.live_files(table)).await.unwrap();
+            cold.query_table("trades", |store, table| store.live_files(table)).await.unwrap();
         compacted = live.into_iter().find(|it| it.is_compacted);
         if compacted.is_some() {
             break;
@@ -156,7 +156,7 @@ async fn file_that_a_restore_lacks_is_reported_or_skipped_while_no_other_region_
         let east = lab.site(EAST);
         let files = east
             .tables()
-            .copier
+            .cold
             .query_table("trades", |store, table| store.files(table, Default::default()));
         let file = files
             .await
@@ -170,7 +170,7 @@ async fn file_that_a_restore_lacks_is_reported_or_skipped_while_no_other_region_
         lab.run(20, &[]).await;
         assert_eq!(east.tables().inventory()["trades"].missing_paths, [file.path()]);
         if !is_replaced {
-            east.tables().copier.pending_losses.add("trades", file);
+            east.tables().cold.pending_losses.add("trades", file);
             lab.run(40, &[]).await;
         }
         let rows = |region| lab.site(region).tables().inventory()["trades"].rows;

@@ -7,7 +7,7 @@ use super::recovery::{self, SETTINGS_TABLE};
 use super::{LAST_UP_TO_SEQ, VersionEntry, VersionTable, read_u64_column};
 use crate::storage::fenced_log::sqlite::SqliteStore;
 use crate::storage::fenced_log::store::StoreError;
-use crate::tiers::cold::checkpoints::RETAINED_CHECKPOINT_INTERVAL;
+use crate::tiers::cold::RETAINED_CHECKPOINT_INTERVAL;
 use crate::tiers::cold::partition_date;
 use cryptorun_archive::delta::schema;
 use cryptorun_archive::delta::version::{DataFile, TableSettings, Version};

@@ -45,11 +45,11 @@ impl RowObserver<VersionEntry> for TradeTotals {
     fn on_applied(&self, rows: &[VersionEntry], _: Position, _: Token) {
         let Totals { ids, trades_added, imports } = &mut *lock(&self.0);
         imports.is_current &=
-            rows.iter().all(|it| it.table != EXTERNAL && it.version.notes.import.is_none());
+            rows.iter().all(|it| it.table != EXTERNAL && it.version.note.import().is_none());
         for entry in rows.iter().filter(|entry| entry.table == TRADES) {
             *trades_added = trades_added.map(|trades_added| trades_added + entry.new_trades());
             let Some(ids) = ids else { continue };
-            for (source, released) in &entry.version.notes.released {
+            for (source, released) in entry.version.note.released() {
                 ranges(released)
                     .for_each(|range| ids.entry(source.clone()).or_default().remove_range(range));
             }

@@ -11,6 +11,7 @@ use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::EXTERNAL;
 use cryptorun_archive::break_decisions::BreakDecision;
 use cryptorun_archive::delta::external_spans::{ExternalSpans, SpanHistory, SpanKey};
+use cryptorun_archive::delta::note::{BreakNote, VersionNote};
 use cryptorun_archive::fetch::FetchPlan;
 use cryptorun_archive::imports::{
     BUILDING_CANDLES, ImportPhase, ImportStatus, REVERTED, REVERTING, RUNNING, STORED, UNFINISHED,
@@ -181,17 +182,16 @@ impl ImportLedger {
     }
 
     fn add(&mut self, VersionEntry { table, version, .. }: &VersionEntry) {
-        let Some(note) = &version.notes.import else { return };
-        if let Some(decision) = &note.price_break {
+        if let VersionNote::PriceBreak(BreakNote { decision, by, .. }) = &version.note {
             let all =
                 Arc::make_mut(&mut self.break_decisions).entry(decision.source()).or_default();
             all.retain(|(earlier, _)| !earlier.is_about(decision.time.0.saturating_mul(1000)));
-            all.push((decision.clone(), note.by.clone()));
+            all.push((decision.clone(), by.clone()));
             // Factors of earlier times change with the decision.
             self.record_change(decision.source(), 0, version.at);
-            return;
         }
-        let spans = version.ids.iter().chain(&version.notes.released);
+        let Some(note) = version.note.import() else { return };
+        let spans = version.ids.iter().chain(version.note.released());
         for (key, ranges) in spans.filter(|_| table == EXTERNAL) {
             // A candle is an input only of the times from its end on.
             if let Some((key, first)) =
@@ -201,7 +201,7 @@ impl ImportLedger {
             }
         }
         for source in note.rows.keys().filter(|_| table != EXTERNAL) {
-            let stale = version.notes.stale.get(source).and_then(|it| it.first());
+            let stale = version.note.stale().get(source).and_then(|it| it.first());
             self.record_change(source.clone(), stale.map_or(0, |it| it.first), version.at);
         }
         let record = self.records.entry(note.id.clone()).or_default();
@@ -235,7 +235,7 @@ impl ImportLedger {
         if note.fetch.is_some() {
             record.fetch.clone_from(&note.fetch);
         }
-        for (source, minutes) in &version.notes.stale {
+        for (source, minutes) in version.note.stale() {
             let Some((first, last)) = minutes.first().zip(minutes.last()) else { continue };
             let (first, last) = (first.first, last.last);
             let all =

@@ -8,7 +8,7 @@ use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::TRADES;
-use cryptorun_archive::delta::version::VersionNotes;
+use cryptorun_archive::delta::version::Version;
 use rusqlite::Transaction;
 use std::collections::BTreeMap;
 
@@ -73,17 +73,17 @@ pub(super) fn put(
     seq: u64,
     entry: &VersionEntry,
 ) -> rusqlite::Result<()> {
-    let VersionNotes { import, disowned, stale, rebuilt, .. } = &entry.version.notes;
-    for (name, released) in [(OWNED_IDS, disowned), (STALE_MINUTES, rebuilt)] {
+    let Version { note, disowned, .. } = &entry.version;
+    for (name, released) in [(OWNED_IDS, disowned), (STALE_MINUTES, note.rebuilt())] {
         for (key, ids) in released {
             add_ids(tx, prefix, seq, (name, &format!("{REMOVED_IDS_PREFIX}{key}")), ranges(ids))?;
         }
     }
-    for (source, minutes) in stale {
+    for (source, minutes) in note.stale() {
         add_ids(tx, prefix, seq, (STALE_MINUTES, source), ranges(minutes))?;
         add_ids(tx, prefix, seq, (IMPORTED_MINUTES, source), ranges(minutes))?;
     }
-    let Some(import) = import.as_ref().filter(|_| entry.table == TRADES) else { return Ok(()) };
+    let Some(import) = note.import().filter(|_| entry.table == TRADES) else { return Ok(()) };
     for (source, ids) in &entry.version.ids {
         add_ids(tx, prefix, seq, (OWNED_IDS, &format!("{} {source}", import.id)), ranges(ids))?;
     }
@@ -99,7 +99,7 @@ impl VersionStore {
     /// Returns the minutes whose candles needed a rebuild before the `latest` versions were written.
     pub fn stale_minutes_before(&self, latest: &[VersionEntry]) -> Result<IdsBySource, StoreError> {
         let mut stale = self.ids(STALE_MINUTES)?;
-        for (source, rebuilt) in latest.iter().flat_map(|it| &it.version.notes.rebuilt) {
+        for (source, rebuilt) in latest.iter().flat_map(|it| it.version.note.rebuilt()) {
             let minutes = stale.entry(source.clone()).or_default();
             ranges(rebuilt).for_each(|range| minutes.insert_range(range));
         }

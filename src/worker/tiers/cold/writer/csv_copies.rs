@@ -3,9 +3,11 @@
 //! The copies form a separate table, so they are replicated, verified and repaired like other files.
 
 use super::{TableWriter, WriterError};
+use crate::supervisor::{BackgroundTask, WriterTask};
 use crate::tiers::cold::versions::{TableFile, VersionEntry, VersionStore};
 use crate::tiers::cold::{TRADES, TRADES_CSV, partition_date};
-use cryptorun_archive::delta::version::{DataFile, VersionNotes};
+use cryptorun_archive::delta::note::VersionNote;
+use cryptorun_archive::delta::version::DataFile;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use std::collections::BTreeSet;
@@ -16,6 +18,7 @@ pub(super) const CSV_RETENTION: Duration = Duration::from_secs(60);
 /// Limits the work per step, because live trades wait while copies are written.
 const ROWS_PER_STEP: u64 = 1_000_000;
 const FILES_PER_STEP: usize = 100;
+const TASK: BackgroundTask = BackgroundTask::Writer(WriterTask::CsvCopy);
 
 impl TableWriter {
     /// Enables CSV copies of past days that have not changed for `quiet`.
@@ -36,21 +39,16 @@ impl TableWriter {
         let (originals, copies) = self.versions().run_query(read).await?;
         let (missing, outdated) = plan_csv_copies(&originals, copies, self.clock.wall(), quiet);
         if missing.is_empty() && outdated.is_empty() {
+            self.cold.tasks.succeeded(TASK);
             return Ok(None);
         }
-        let written = self.copier.run_on_folder(move |folder| {
+        let written = self.cold.run_on_folder(move |folder| {
             let copies = missing.iter().map(|file| folder.copy_as_csv(file));
             copies.collect::<Result<Vec<_>, _>>().map_err(std::io::Error::other)
         });
-        let files = match written.await {
-            Ok(files) => files,
-            Err(error) => {
-                tracing::warn!(scope = %self.copier.scope, %error, "cannot write CSV copies; retrying");
-                return Ok(None);
-            }
-        };
-        let notes = VersionNotes { corrects: !outdated.is_empty(), ..VersionNotes::default() };
-        self.build_replacement(TRADES_CSV, token, notes, outdated, files).await.map(Some)
+        let Some(files) = self.cold.tasks.record(TASK, written.await) else { return Ok(None) };
+        let note = VersionNote::correction_if(!outdated.is_empty());
+        self.build_replacement(TRADES_CSV, token, note, outdated, files).await.map(Some)
     }
 }
 

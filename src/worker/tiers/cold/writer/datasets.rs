@@ -2,13 +2,15 @@
 
 use super::{TableWriter, WriterError, contains, write_daily_files};
 use crate::ingest::model::Quote;
+use crate::supervisor::{BackgroundTask, WriterTask};
 use crate::tiers::cold::closed::NewClosedCandles;
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::rollup::RollupOutput;
 use crate::tiers::cold::samples::{SampleCursors, TableSample};
 use crate::tiers::cold::versions::{IMPORTED_MINUTES, IdsBySource, VersionEntry};
 use crate::tiers::cold::{CANDLES, INTERVALS, LIQUIDITY, QUOTES, minute_of};
-use cryptorun_archive::delta::version::{DataFile, VersionNotes};
+use cryptorun_archive::delta::note::VersionNote;
+use cryptorun_archive::delta::version::DataFile;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::tables::candles::TableCandle;
 use cryptorun_archive::tables::liquidity::Liquidity;
@@ -28,15 +30,15 @@ impl TableWriter {
         self.begin_candles().await?;
         if let Some(SampleCursors { quotes, liquidity, schedule }) = &mut self.samples {
             schedule.make_due();
-            quotes.resume(&self.copier.versions.run_query(|store| store.ids(QUOTES)).await?);
-            liquidity.resume(&self.copier.versions.run_query(|store| store.ids(LIQUIDITY)).await?);
+            quotes.resume(&self.cold.versions.run_query(|store| store.ids(QUOTES)).await?);
+            liquidity.resume(&self.cold.versions.run_query(|store| store.ids(LIQUIDITY)).await?);
         }
         Ok(())
     }
 
     async fn begin_candles(&mut self) -> Result<(), WriterError> {
         let Some(closed) = &mut self.closed_candles else { return Ok(()) };
-        let known = self.copier.versions.run_query(|store| store.ids(CANDLES)).await?;
+        let known = self.cold.versions.run_query(|store| store.ids(CANDLES)).await?;
         let is_token = |name: &String| name.parse::<Token>().is_ok();
         let (records, whole) = known.into_iter().partition(|(name, _)| is_token(name));
         closed.resume(records);
@@ -53,32 +55,32 @@ impl TableWriter {
         let Some(NewClosedCandles { rows, records, progress }) = closed.take().await? else {
             return Ok(Vec::new());
         };
-        let imported = self.copier.versions.run_query(|store| store.ids(IMPORTED_MINUTES)).await?;
+        let imported = self.cold.versions.run_query(|store| store.ids(IMPORTED_MINUTES)).await?;
         let summed = match self.rollup.add_minutes(rows, progress, &imported, &self.copier).await {
-            Ok(summed) => summed,
-            // Retry later and let the other tables proceed. The warm scope retains its records for a week.
-            Err(
-                error @ (WriterError::Missing(_) | WriterError::File(_) | WriterError::Folder(_)),
-            ) => {
-                let scope = &self.copier.scope;
-                tracing::warn!(%scope, %error, "candles are waiting for a missing file of their table");
-                self.begin_candles().await?;
-                return Ok(Vec::new());
+            Err(error @ (WriterError::Store(_) | WriterError::Stopped)) => return Err(error),
+            summed => {
+                self.cold.tasks.record(BackgroundTask::Writer(WriterTask::CandleArchive), summed)
             }
-            Err(error) => return Err(error),
+        };
+        let Some(summed) = summed else {
+            // Retry later and let the other tables proceed. The warm scope retains its records for a week.
+            self.begin_candles().await?;
+            return Ok(Vec::new());
         };
         let RollupOutput { minutes, longer_candles, complete_minutes } = summed;
         self.mark_boundary_minutes(&minutes, &imported);
         let ids = records.into_iter().chain(complete_minutes).collect();
         let write = move |folder: &Folder| write_minute_candles(folder, minutes);
-        let notes = VersionNotes::default;
         let mut built =
-            vec![self.build_version(CANDLES, token, ids, notes(), vec![], write).await?];
+            vec![self.build_version(CANDLES, token, ids, VersionNote::Plain, vec![], write).await?];
         if !longer_candles.is_empty() {
             let (ids, write) = (IdsBySource::new(), |folder: &Folder| {
                 write_longer_candles(folder, longer_candles)
             });
-            built.push(self.build_version(INTERVALS, token, ids, notes(), vec![], write).await?);
+            built.push(
+                self.build_version(INTERVALS, token, ids, VersionNote::Plain, vec![], write)
+                    .await?,
+            );
         }
         Ok(built)
     }
@@ -119,8 +121,7 @@ impl TableWriter {
     ) -> Result<VersionEntry, WriterError> {
         let write =
             move |folder: &Folder| write_daily_files(folder, T::TABLE, rows, T::time_of, T::write);
-        self.build_version(T::TABLE, token, periods, VersionNotes::default(), Vec::new(), write)
-            .await
+        self.build_version(T::TABLE, token, periods, VersionNote::Plain, Vec::new(), write).await
     }
 }
 

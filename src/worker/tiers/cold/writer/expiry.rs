@@ -4,15 +4,18 @@
 
 use super::{TableWriter, WriterError, to_id_spans};
 use crate::ingest::ids::IdSet;
+use crate::supervisor::{BackgroundTask, WriterTask};
 use crate::tiers::cold::versions::{IdsBySource, VersionEntry, VersionStore};
 use crate::tiers::cold::{CANDLES, EXTERNAL, PARQUET_TABLES, TRADES, partition_date};
-use cryptorun_archive::delta::version::{DataFile, VersionNotes};
+use cryptorun_archive::delta::note::VersionNote;
+use cryptorun_archive::delta::version::DataFile;
 use cryptorun_archive::interval::Interval;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 
 /// Limits the work per step, because live trades wait while the expired ids are collected.
 const DAYS_PER_STEP: usize = 7;
+const TASK: BackgroundTask = BackgroundTask::Writer(WriterTask::Expiry);
 
 impl TableWriter {
     /// Makes the next record state the retention cutoff, which is the start of the first day that is kept.
@@ -38,17 +41,19 @@ impl TableWriter {
             let old = self.versions().run_query(old).await?;
             let files = old.chunk_by(|a, b| a.date == b.date).take(DAYS_PER_STEP).flatten();
             let files: Vec<DataFile> = files.cloned().collect();
-            let Some(last_us) = files.iter().map(|it| it.last_us).max() else { continue };
+            let Some(last_us) = files.iter().map(|it| it.last_us).max() else {
+                if table == EXTERNAL {
+                    self.cold.tasks.succeeded(TASK);
+                }
+                continue;
+            };
             if table == EXTERNAL {
                 let version = self.build_external_expiry_version(files, before.0 * 1000, token);
                 // The partition of the cutoff is rewritten, and its file may be waiting for a repair.
-                match version.await {
-                    Ok(version) => return Ok(Some(version)),
-                    Err(error) => {
-                        tracing::warn!(scope = %self.copier.scope, table, %error, "expiry failed; retrying")
-                    }
+                match self.cold.tasks.record(TASK, version.await) {
+                    None => continue,
+                    built => return Ok(built),
                 }
-                continue;
             }
             let released = match table {
                 TRADES => self.ids_only_in_lost_files(&files).await?,
@@ -60,13 +65,9 @@ impl TableWriter {
                 writing.removal = None;
             }
             let through = partition_date(WallTime(last_us / 1000));
-            tracing::info!(scope = %self.copier.scope, table, through, "removing days past the retention");
-            let notes = VersionNotes {
-                released: to_id_spans(released),
-                corrects: true,
-                ..Default::default()
-            };
-            return self.build_replacement(table, token, notes, files, Vec::new()).await.map(Some);
+            tracing::info!(scope = %self.cold.id, table, through, "removing days past the retention");
+            let note = VersionNote::removal(to_id_spans(released));
+            return self.build_replacement(table, token, note, files, Vec::new()).await.map(Some);
         }
         Ok(None)
     }

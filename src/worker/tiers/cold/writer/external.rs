@@ -14,7 +14,8 @@ use crate::tiers::cold::versions::{IdsBySource, VersionEntry};
 use crate::tiers::cold::{EXTERNAL, minute_of};
 use async_trait::async_trait;
 use cryptorun_archive::delta::external_spans::{ExternalSpan, ExternalSpans, SpanKey, uncovered};
-use cryptorun_archive::delta::version::{DataFile, ImportNote, VersionNotes};
+use cryptorun_archive::delta::note::{ImportNote, VersionNote};
+use cryptorun_archive::delta::version::DataFile;
 use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::import::candle_batch::CandleGroup;
 use cryptorun_archive::imports::ImportPhase;
@@ -81,10 +82,9 @@ impl TableWriter {
                 external::write,
             )
         };
-        let import = Some(ImportNote { rows: added, ..note });
-        let notes = VersionNotes { import, ..VersionNotes::default() };
-        let built = self.build_version(EXTERNAL, token, spans, notes, Vec::new(), write).await?;
-        self.copier.imports.work_available.notify_one(); // Starts a compaction if one is due.
+        let note = VersionNote::from(ImportNote { rows: added, ..note });
+        let built = self.build_version(EXTERNAL, token, spans, note, Vec::new(), write).await?;
+        self.cold.imports.work_available.notify_one(); // Starts a compaction if one is due.
         Ok((vec![built], reply))
     }
 
@@ -151,9 +151,8 @@ impl TableWriter {
             Rewritten::without(folder, files, None, before_us, BLOCKING_STEP_TIME)
         };
         let Rewritten { replaced, remainders, .. } = self.run_blocking(remove).await??;
-        let notes =
-            VersionNotes { released: to_id_spans(released), corrects: true, ..Default::default() };
-        self.build_replacement(EXTERNAL, token, notes, replaced, remainders).await
+        let note = VersionNote::removal(to_id_spans(released));
+        self.build_replacement(EXTERNAL, token, note, replaced, remainders).await
     }
 
     /// Returns the spans whose rows the `lost` files may have had, so that they are fetched or imported again.
@@ -200,13 +199,12 @@ impl StepResult for CandleRevertStep {
         let removal =
             Removal { import: Some(note.id.clone()), checked_files, ..Removal::default() };
         let phase = (!has_more).then_some(ImportPhase::Finished);
-        let notes = VersionNotes {
+        let note = VersionNote::Revert {
+            import: ImportNote { rows, phase, ..note },
             released: to_id_spans(released),
-            corrects: true,
-            import: Some(ImportNote { rows, phase, ..note }),
-            ..VersionNotes::default()
+            stale: Default::default(),
         };
-        let built = writer.build_replacement(EXTERNAL, token, notes, replaced, remainders).await?;
+        let built = writer.build_replacement(EXTERNAL, token, note, replaced, remainders).await?;
         if let Some(writing) = &mut writer.writing {
             writing.removal = has_more.then_some(removal);
         }

@@ -9,15 +9,16 @@ use crate::ingest::ids::IdSet;
 use crate::replication::forks;
 use crate::scope::ScopeContext;
 use crate::scope::tier::{ForkMergeResult, ForkMerger, TierError, UNCONFIRMED_FORK};
-use crate::tiers::cold::copier::{Copier, MissingFile};
+use crate::tiers::cold::errors::MissingFile;
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::import::{BatchImportError, CandleBatch};
+use crate::tiers::cold::scope::ColdScope;
 use crate::tiers::cold::versions::{IdsBySource, VersionEntry, decode_record_entries};
 use crate::tiers::cold::{EXTERNAL, TRADES};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_archive::delta::external_spans::SpanKey;
-use cryptorun_archive::delta::version::{ImportNote, VersionNotes};
+use cryptorun_archive::delta::note::{BreakNote, ImportNote, VersionNote};
 use cryptorun_archive::import::candle_batch::CandleGroup;
 use cryptorun_archive::imports::ImportPhase;
 use cryptorun_archive::interval::Interval;
@@ -38,6 +39,7 @@ pub enum ForkedVersion {
     Candles(CandleBatch),
     /// An import's start or end.
     Note(ImportNote),
+    PriceBreak(BreakNote),
 }
 
 #[derive(Clone)]
@@ -56,19 +58,21 @@ impl ForkMerger<Vec<ForkedVersion>> for TableWriter {
         others: Vec<RegionName>,
         order: Order,
     ) -> BoxFuture<'static, Result<Vec<ForkedVersion>, TierError>> {
-        let (sink, copier) = (parts.sink.clone(), Arc::clone(&self.copier));
+        let (sink, cold, copier) =
+            (parts.sink.clone(), Arc::clone(&self.cold), Arc::clone(&self.copier));
         let known = self.writing.as_ref().map(|writing| writing.ids.clone()).unwrap_or_default();
         Box::pin(async move {
-            let fetched = forks::gather(&sink, &copier.regions, &others).await;
+            let fetched = forks::gather(&sink, &cold.regions, &others).await;
             let records = fetched.into_reviewed_records(order.forks)?;
-            let imports = copier.versions.run_query(|store| store.imports()).await;
+            let imports = cold.versions.run_query(|store| store.imports()).await;
             let imports = imports.map_err(WriterError::from)?.into_iter();
             let reverted = imports.filter(|it| it.reverted_by.is_some()).map(|it| it.id).collect();
             let mut found = Vec::new();
             for (region, mut entry, lacking) in count_lacking_rows(&known, reverted, &records) {
                 // Missing live trades are fetched from the venue anyway, after which the fork adds nothing.
-                let is_from_venue = match &entry.version.notes.import {
+                let is_from_venue = match entry.version.note.import() {
                     Some(note) => note.kind.is_some_and(|it| it.is_run_by_holder()),
+                    None if entry.table == EXTERNAL => false,
                     None => lacking.is_none_or(|rows| rows == 0),
                 };
                 if order.is_automatic && !is_from_venue {
@@ -87,20 +91,26 @@ impl ForkMerger<Vec<ForkedVersion>> for TableWriter {
                     .map_err(WriterError::from)?;
                 let ids: IdsBySource =
                     entry.ids().map(|(source, ids)| (source.clone(), ids)).collect();
-                found.push(match entry.version.notes.import.take().filter(|_| lacking.is_some()) {
-                    Some(note) if ids.is_empty() => ForkedVersion::Note(note),
-                    Some(note) if entry.table == EXTERNAL => {
-                        ForkedVersion::Candles(read_candles(&copier, entry, ids, note).await?)
-                    }
-                    import => {
-                        let mut trades = Vec::new();
-                        for file in &entry.version.files {
-                            let read = copier.read_trades(TRADES, file).await;
-                            trades.extend(read.map_err(|error| TierError::Data(error.into()))?);
+                if let VersionNote::PriceBreak(note) = entry.version.note {
+                    found.push(ForkedVersion::PriceBreak(note));
+                    continue;
+                }
+                found.push(
+                    match entry.version.note.import().filter(|_| lacking.is_some()).cloned() {
+                        Some(note) if ids.is_empty() => ForkedVersion::Note(note),
+                        Some(note) if entry.table == EXTERNAL => {
+                            ForkedVersion::Candles(read_candles(&cold, entry, ids, note).await?)
                         }
-                        ForkedVersion::Trades(ForkedTrades { trades, ids, import })
-                    }
-                });
+                        import => {
+                            let mut trades = Vec::new();
+                            for file in &entry.version.files {
+                                let read = cold.read_trades(TRADES, file).await;
+                                trades.extend(read.map_err(|error| TierError::Data(error.into()))?);
+                            }
+                            ForkedVersion::Trades(ForkedTrades { trades, ids, import })
+                        }
+                    },
+                );
             }
             Ok(found)
         })
@@ -119,6 +129,12 @@ impl ForkMerger<Vec<ForkedVersion>> for TableWriter {
                         self.compare_candles(batch.clone()).await.map_err(to_tier_error)?;
                     (lacking.rows.len() as u64, !lacking.spans.is_empty())
                 }
+                ForkedVersion::PriceBreak(BreakNote { decision, .. }) => {
+                    let decided = self.versions().run_query(|store| store.break_decisions()).await;
+                    let decided = decided.map_err(WriterError::from)?;
+                    let mut known = decided.get(&decision.source()).into_iter().flatten();
+                    (0, !known.any(|(it, _)| it.is_about(decision.time.0.saturating_mul(1000))))
+                }
                 ForkedVersion::Note(note) => {
                     let record = self.import_record(&note.id).await?.unwrap_or_default();
                     let is_open = |phase: Option<_>| phase.is_none_or(|it| it == ImportPhase::Open);
@@ -135,7 +151,7 @@ impl ForkMerger<Vec<ForkedVersion>> for TableWriter {
                     writing.merge_import(it.clone())
                 }
                 ForkedVersion::Trades(it) => writing.merge_trades(&it.trades),
-                ForkedVersion::Candles(_) | ForkedVersion::Note(_) => gained,
+                _ => gained,
             });
         }
         Ok(result)
@@ -183,7 +199,12 @@ impl TableWriter {
                 Some(ForkedVersion::Candles(it)) => {
                     self.import_candles(it, token).await.map_err(to_tier_error)?.0.pop()
                 }
-                Some(ForkedVersion::Note(it)) => Some(self.build_note_version(it, token).await?),
+                Some(ForkedVersion::Note(it)) => {
+                    Some(self.build_note_version(it.into(), token).await?)
+                }
+                Some(ForkedVersion::PriceBreak(it)) => {
+                    Some(self.build_note_version(VersionNote::PriceBreak(it), token).await?)
+                }
                 None => {
                     writing.merged_imports = None;
                     break;
@@ -207,12 +228,14 @@ impl TableWriter {
         }
         let rows = times.iter().map(|(source, it)| (source.clone(), it.len() as u64)).collect();
         let stale = times.into_iter().map(|(source, it)| (source, stale_minutes(it.into_iter())));
-        let (import, stale) =
-            (import.map(|note| ImportNote { rows, ..note }), to_id_spans(stale.collect()));
-        let notes = VersionNotes { import, stale, ..VersionNotes::default() };
+        let stale = to_id_spans(stale.collect());
+        let note = import.map_or(VersionNote::Plain, |it| VersionNote::Import {
+            import: ImportNote { rows, ..it },
+            stale,
+        });
         let write = move |folder: &Folder| write_trades(folder, trades);
-        self.copier.imports.work_available.notify_one(); // Trigger the rebuild of the batch's candles.
-        self.build_version(TRADES, token, ids, notes, Vec::new(), write).await
+        self.cold.imports.work_available.notify_one(); // Trigger the rebuild of the batch's candles.
+        self.build_version(TRADES, token, ids, note, Vec::new(), write).await
     }
 }
 
@@ -234,19 +257,21 @@ fn count_lacking_rows<'a>(
     records: &'a [(RegionName, Bytes)],
 ) -> Vec<(&'a RegionName, VersionEntry, Option<u64>)> {
     let is_merged = |it: &VersionEntry| {
-        it.table == TRADES || it.table == EXTERNAL && it.version.notes.import.is_some()
+        let note = &it.version.note;
+        it.table == TRADES
+            || it.table == EXTERNAL
+                && (note.import().is_some() || matches!(note, VersionNote::PriceBreak(_)))
     };
     let mut versions = Vec::new();
     for (region, record) in records {
         let entries = decode_record_entries(record).map(|(_, entries)| entries).unwrap_or_default();
         versions.extend(entries.into_iter().filter(is_merged).map(|it| (region, it)));
     }
-    let notes = versions.iter().filter_map(|(_, entry)| entry.version.notes.import.as_ref());
+    let notes = versions.iter().filter_map(|(_, entry)| entry.version.note.import());
     reverted.extend(notes.filter(|note| note.reverts).map(|note| note.id.clone()));
     let none = IdSet::new();
     let counted = |(region, entry): (&'a RegionName, VersionEntry)| {
-        let is_reverted =
-            entry.version.notes.import.as_ref().is_some_and(|it| reverted.contains(&it.id));
+        let is_reverted = entry.version.note.import().is_some_and(|it| reverted.contains(&it.id));
         let ids = entry.ids().map(|(key, ids)| {
             let ids_per_row = SpanKey::parse(key).map_or(1, |it| it.interval.minutes());
             ids.without(known.get(key).unwrap_or(&none)).count() / ids_per_row
@@ -262,12 +287,12 @@ fn count_lacking_rows<'a>(
 
 /// Reads a forked version of `external_candles` back into a batch. `spans` are the version's ids.
 async fn read_candles(
-    copier: &Copier,
+    cold: &ColdScope,
     entry: VersionEntry,
     spans: IdsBySource,
     note: ImportNote,
 ) -> Result<CandleBatch, WriterError> {
-    let folder = Arc::clone(&copier.folder);
+    let folder = Arc::clone(&cold.folder);
     let read = move || {
         let mut rows = BTreeMap::<_, Vec<_>>::new();
         for file in &entry.version.files {
@@ -280,7 +305,7 @@ async fn read_candles(
         }
         Ok::<_, WriterError>(rows)
     };
-    let mut rows = copier.versions.run_blocking(read).await.ok_or(WriterError::Stopped)??;
+    let mut rows = cold.versions.run_blocking(read).await.ok_or(WriterError::Stopped)??;
     let origin = Default::default();
     let mut batch =
         CandleBatch { groups: Vec::new(), origin, note, is_dry_run: false, skips_conflicts: true };

@@ -8,13 +8,15 @@ use super::{TableWriter, WriterError, encode_pending_write, to_id_spans};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
 use crate::scope::tier::PendingWrite;
+use crate::supervisor::{BackgroundTask, WriterTask};
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::import::{
     BatchImportError, ImportBatch, ImportJob, ImportJobResult, ImportResultSender,
 };
 use crate::tiers::cold::versions::{IdsBySource, ImportRecord, VersionEntry};
 use crate::tiers::cold::{EXTERNAL, TRADES, minute_of};
-use cryptorun_archive::delta::version::{DataFile, ImportNote, VersionNotes};
+use cryptorun_archive::delta::note::{ImportNote, VersionNote};
+use cryptorun_archive::delta::version::DataFile;
 use cryptorun_archive::file::row_batch::venue_name;
 use cryptorun_archive::file::scan::{Scanner, Selection};
 use cryptorun_archive::import::batch::Group;
@@ -52,7 +54,7 @@ impl TableWriter {
         }
         let finished = match self.running_step.take() {
             Some(step) => self.finish_step(step, token).await,
-            None => match self.copier.imports.next() {
+            None => match self.cold.imports.next() {
                 Some((job, answer)) => self.start_job(job, answer, token).await,
                 None => self.start_background_work(token).await,
             },
@@ -69,14 +71,13 @@ impl TableWriter {
             }
             // Nothing was written, so reply now. A disconnected client will retry.
             (unchanged, Some(answer)) => drop(answer.send(unchanged.map(|(_, reply)| reply))),
-            (Ok((built, reply)), None) => {
+            (output, None) => {
+                let task = BackgroundTask::Writer(WriterTask::ImportUpkeep);
+                let (built, reply) = self.cold.tasks.record(task, output).unwrap_or_default();
                 if reply.has_more {
-                    self.copier.imports.work_available.notify_one();
+                    self.cold.imports.work_available.notify_one();
                 }
                 return built;
-            }
-            (Err(error), None) => {
-                tracing::warn!(scope = %self.copier.scope, %error, "cannot update imported rows; retrying");
             }
         }
         Vec::new()
@@ -132,12 +133,12 @@ impl TableWriter {
     /// Returns a version without rows that records `note`. All notes of one import go to the same table.
     pub(super) async fn build_note_version(
         &self,
-        note: ImportNote,
+        note: VersionNote,
         token: Token,
     ) -> Result<VersionEntry, WriterError> {
-        let table = if note.kind == Some(ImportKind::Trades) { TRADES } else { EXTERNAL };
-        let notes = VersionNotes { import: Some(note), ..VersionNotes::default() };
-        self.build_replacement(table, token, notes, Vec::new(), Vec::new()).await
+        let is_of_trades = note.import().is_some_and(|it| it.kind == Some(ImportKind::Trades));
+        let table = if is_of_trades { TRADES } else { EXTERNAL };
+        self.build_replacement(table, token, note, Vec::new(), Vec::new()).await
     }
 
     /// Removes the imported rows that live trades with the same ids replace, compacts external candles, or rebuilds the
@@ -197,16 +198,14 @@ impl TableWriter {
         if is_dry || trades.is_empty() {
             return Ok((Vec::new(), reply));
         }
-        let import = Some(ImportNote { rows: added, ..note });
+        let import = ImportNote { rows: added, ..note };
         let stale_minutes = self.add_neighbours(&ids, stale_minutes).await?;
         let last_of = |run: &TradeRun| Some((run.source(), run.trades.iter().next_back()?));
         let lasts = trades.iter().filter_map(last_of);
         let lasts: Vec<_> = lasts.map(|(source, it)| (source, (it.id, it.at_us))).collect();
-        let notes =
-            VersionNotes { import, stale: to_id_spans(stale_minutes), ..VersionNotes::default() };
+        let note = VersionNote::Import { import, stale: to_id_spans(stale_minutes) };
         let write = move |folder: &Folder| write_runs(folder, trades);
-        let built =
-            self.build_version(TRADES, token, ids.clone(), notes, Vec::new(), write).await?;
+        let built = self.build_version(TRADES, token, ids.clone(), note, Vec::new(), write).await?;
         if let Some(writing) = &mut self.writing {
             writing.removal = None;
             writing.last_imported.extend(lasts);

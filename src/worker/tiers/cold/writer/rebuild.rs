@@ -16,7 +16,8 @@ use crate::tiers::cold::versions::{IdsBySource, STALE_MINUTES, VersionStore};
 use crate::tiers::cold::{CANDLES, INTERVALS, TRADES, partition_date};
 use crate::tiers::quality;
 use async_trait::async_trait;
-use cryptorun_archive::delta::version::{DataFile, VersionNotes};
+use cryptorun_archive::delta::note::VersionNote;
+use cryptorun_archive::delta::version::DataFile;
 use cryptorun_archive::file::scan::{Scanner, Selection};
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::series::{self, MinuteSum};
@@ -146,14 +147,14 @@ impl StepResult for Rebuilt {
             [CANDLES, INTERVALS].into_iter().zip(changes)
         {
             if !files.is_empty() || !replaced.is_empty() {
-                let notes = VersionNotes { corrects: !replaced.is_empty(), ..Default::default() };
-                built.push(writer.build_replacement(table, token, notes, replaced, files).await?);
+                let note = VersionNote::correction_if(!replaced.is_empty());
+                built.push(writer.build_replacement(table, token, note, replaced, files).await?);
             }
         }
         // Record the rebuilt minutes in a version of the `trades` table, so that the rebuild has a definite order
         // relative to the versions that marked those minutes for a rebuild.
-        let notes = VersionNotes { rebuilt: to_id_spans(rebuilt), ..VersionNotes::default() };
-        built.push(writer.build_replacement(TRADES, token, notes, Vec::new(), Vec::new()).await?);
+        let note = VersionNote::Rebuilt { minutes: to_id_spans(rebuilt) };
+        built.push(writer.build_replacement(TRADES, token, note, Vec::new(), Vec::new()).await?);
         Ok((built, ImportJobResult { rows: Vec::new(), has_more }))
     }
 }

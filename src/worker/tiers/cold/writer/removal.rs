@@ -14,7 +14,8 @@ use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::import::{BatchImportError, ImportJobResult};
 use crate::tiers::cold::versions::IdsBySource;
 use async_trait::async_trait;
-use cryptorun_archive::delta::version::{DataFile, ImportNote, VersionNotes};
+use cryptorun_archive::delta::note::{ImportNote, VersionNote};
+use cryptorun_archive::delta::version::DataFile;
 use cryptorun_archive::file::scan::{Scanner, Selection};
 use cryptorun_archive::tables::trades::synthetic_ids::is_synthetic_id;
 use cryptorun_archive::tables::trades::{self, TradeRun, id_spans};
@@ -129,18 +130,18 @@ impl StepResult for RemovalStep {
     ) -> Result<JobOutput, WriterError> {
         let Self { mut removal, note, removed_rows_by_source: rows, has_more, .. } = *self;
         if note.is_none() && !rows.is_empty() {
-            tracing::warn!(scope = %writer.copier.scope, ?rows, "live trades replace imported rows with the same ids");
+            tracing::warn!(scope = %writer.cold.id, ?rows, "live trades replace imported rows with the same ids");
         }
         let released = if has_more { self.ids } else { removal.ids.clone() };
-        let notes = VersionNotes {
-            released: to_id_spans(released.clone()),
-            corrects: true,
-            import: note.map(|note| ImportNote { rows, ..note }),
-            stale: to_id_spans(self.stale_minutes),
-            ..VersionNotes::default()
+        let (ids, stale) = (to_id_spans(released.clone()), to_id_spans(self.stale_minutes));
+        let note = match note {
+            Some(note) => {
+                VersionNote::Revert { import: ImportNote { rows, ..note }, released: ids, stale }
+            }
+            None => VersionNote::Correction { released: ids, stale },
         };
         let built =
-            writer.build_replacement(TRADES, token, notes, self.replaced, self.files).await?;
+            writer.build_replacement(TRADES, token, note, self.replaced, self.files).await?;
         if let Some(writing) = &mut writer.writing {
             writing.last_imported.clear();
             writing.release_ids(&released);

@@ -3,10 +3,12 @@
 use super::{TableWriter, WriterError, to_id_spans, to_table_trade, write_trades};
 use crate::ingest::model::IdRange;
 use crate::scope::conflict::Conflict;
+use crate::supervisor::{BackgroundTask, WriterTask};
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::versions::{IdsBySource, TableFile, VersionEntry};
 use crate::tiers::cold::{EXTERNAL, TABLES, TRADES, partition_date};
-use cryptorun_archive::delta::version::{DataFile, VersionNotes};
+use cryptorun_archive::delta::note::VersionNote;
+use cryptorun_archive::delta::version::DataFile;
 use cryptorun_archive::file::FileError;
 use cryptorun_archive::tables::trades::synthetic_ids::is_synthetic_id;
 use cryptorun_archive::tables::trades::{self, TableTrade, TradeRun, TradeValues};
@@ -23,7 +25,7 @@ impl TableWriter {
         token: Token,
     ) -> Result<Option<VersionEntry>, WriterError> {
         for table in TABLES {
-            let lost = self.copier.pending_lost_files(table).await?;
+            let lost = self.cold.pending_lost_files(table).await?;
             if lost.is_empty() {
                 continue;
             }
@@ -35,8 +37,8 @@ impl TableWriter {
                 IdsBySource::new()
             };
             self.writing.iter_mut().for_each(|writing| writing.release_ids(&released));
-            let notes = VersionNotes { released: to_id_spans(released), ..VersionNotes::default() };
-            return self.build_replacement(table, token, notes, lost, Vec::new()).await.map(Some);
+            let note = VersionNote::Loss { released: to_id_spans(released) };
+            return self.build_replacement(table, token, note, lost, Vec::new()).await.map(Some);
         }
         Ok(None)
     }
@@ -106,19 +108,18 @@ impl TableWriter {
             let correct_file = move |folder: &Folder| {
                 files.into_iter().find_map(|it| correct_file(folder, it, &corrected).transpose())
             };
-            match self.run_blocking(correct_file).await?.transpose() {
-                Ok(None) => drop(self.corrections.pop()),
-                Ok(Some((wrong, files))) => {
+            let corrected = self.run_blocking(correct_file).await?.transpose();
+            match self.cold.tasks.record(BackgroundTask::Writer(WriterTask::Correction), corrected)
+            {
+                Some(None) => drop(self.corrections.pop()),
+                Some(Some((wrong, files))) => {
                     tracing::info!(source = %kept.source, id = kept.id, "trade corrected in its table");
-                    let notes = VersionNotes { corrects: true, ..VersionNotes::default() };
+                    let note = VersionNote::correction_if(true);
                     // The correction stays queued until a later pass finds the stored row correct.
-                    let version = self.build_replacement(TRADES, token, notes, vec![wrong], files);
+                    let version = self.build_replacement(TRADES, token, note, vec![wrong], files);
                     return version.await.map(Some);
                 }
-                Err(error) => {
-                    tracing::warn!(source = %kept.source, id = kept.id, %error, "a correction waits for its file");
-                    break;
-                }
+                None => break,
             }
         }
         Ok(None)

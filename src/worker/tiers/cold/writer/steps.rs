@@ -12,7 +12,7 @@ use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::import::{BatchImportError, ImportJobResult, ImportResultSender};
 use crate::tiers::cold::versions::{VersionEntry, VersionStore};
 use async_trait::async_trait;
-use cryptorun_archive::delta::version::ImportNote;
+use cryptorun_archive::delta::note::ImportNote;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::token::Token;
 use std::collections::{BTreeMap, BTreeSet};
@@ -113,10 +113,10 @@ impl TableWriter {
                 return Some(FinishedJob { output: unplanned.map(|_| Default::default()), answer });
             }
         };
-        let (copier, (reply, done)) = (Arc::clone(&self.copier), oneshot::channel());
+        let (cold, (reply, done)) = (Arc::clone(&self.cold), oneshot::channel());
         drop(self.versions().spawn_blocking("import step", move || {
-            drop(reply.send(work(&copier.folder, STEP_TIME)));
-            copier.imports.work_available.notify_one();
+            drop(reply.send(work(&cold.folder, STEP_TIME)));
+            cold.imports.work_available.notify_one();
         }));
         self.running_step =
             Some(RunningStep { job, answer, planned_files, done, has_deferred_work: false });
@@ -137,8 +137,8 @@ impl TableWriter {
                 return None;
             }
         };
-        if step.has_deferred_work || self.copier.imports.has_waiting_job() {
-            self.copier.imports.work_available.notify_one();
+        if step.has_deferred_work || self.cold.imports.has_waiting_job() {
+            self.cold.imports.work_available.notify_one();
         }
         let mut read = step.planned_files;
         read.retain(|(_, date), _| result.as_ref().map_or(true, |it| it.depends_on(date)));

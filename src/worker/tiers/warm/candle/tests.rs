@@ -1,6 +1,7 @@
 use super::*;
 use crate::ingest::model::Side;
 use crate::ingest::test_util::{source, trade};
+use crate::tiers::warm::union::build_candle;
 use proptest::prelude::*;
 
 const MINUTE: u64 = 60_000_000;

@@ -2,12 +2,13 @@
 
 use super::{CandleStore, source_of};
 use crate::ingest::ids::SourceIds;
+use crate::storage::fenced_log::sqlite::UNSETTLED_RECORDS;
 use crate::storage::fenced_log::store::{Store, StoreError};
 use cryptorun_archive::interval::Interval;
 use std::sync::atomic::Ordering;
 
-/// Listing more records would cost as much as reading everything again. The undo log holds many more.
-const LISTED_RECORDS_MAX: u64 = 1_000;
+/// Listing more records would cost as much as reading everything again. The undo log is complete for more.
+const LISTED_RECORDS_MAX: u64 = UNSETTLED_RECORDS - 1;
 
 /// Identifies the content of a store within one process.
 #[derive(Clone, Copy)]

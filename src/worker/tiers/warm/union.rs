@@ -5,7 +5,7 @@
 //! venue's history resolves that case, and is merged like any other. Rows that still conflict are quarantined for
 //! review.
 
-use super::{Aggregator, Candle, CandleSettings};
+use super::candle::{Aggregator, Candle, CandleSettings};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Trade};
 use crate::tiers::warm::batch::encode_row;

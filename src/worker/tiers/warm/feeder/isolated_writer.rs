@@ -9,20 +9,16 @@
 //! 2. Readers in other regions never see isolated candles.
 //! 3. The first response from the cluster ends the isolation; a restart does not.
 
-use crate::ingest::model::Source;
 use crate::scope::ScopeContext;
 use crate::scope::tier::{EventReader, TierError, TierWriter};
-use crate::storage::fenced_log::proofs::Proofs;
 use crate::storage::fenced_log::record::{BatchHeader, BatchKind, ROWS_MAX};
 use crate::tiers::warm::batch::CandleBatch;
 use crate::tiers::warm::candle::Candle;
 use crate::tiers::warm::candles::CandleStoreHandle;
 use crate::tiers::warm::feeder::{DrainedCandles, Feeder};
+use crate::tiers::warm::isolated_rows::Minutes;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
-use cryptorun_platform::lock;
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -32,53 +28,6 @@ use tokio_util::sync::CancellationToken;
 const CLUSTER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time between writes to the fork. Candles lost in a crash are rebuilt from the event log.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(60);
-
-/// Candles by source and open time.
-type Minutes = BTreeMap<(Source, u64), Candle>;
-
-/// The candles written while the cluster is unreachable. This region's readers see them on top of the stored candles.
-#[derive(Default)]
-pub struct IsolatedRows(Mutex<Option<IsolatedCandles>>);
-
-#[derive(Default)]
-struct IsolatedCandles {
-    minutes: Minutes,
-    proofs: Arc<Proofs>,
-    watermark: WallTime,
-}
-
-impl IsolatedRows {
-    /// Returns how far the candles written without the cluster are known to be complete, and their watermark. Returns
-    /// `None` if the scope is not being written in isolation.
-    pub fn freshness(&self) -> Option<(Arc<Proofs>, WallTime)> {
-        lock(&self.0).as_ref().map(|served| (Arc::clone(&served.proofs), served.watermark))
-    }
-
-    /// Overlays a source's isolated candles on `stored`, and returns the latest `limit` that open in `from_us..to_us`.
-    pub fn overlay(
-        &self,
-        stored: Vec<Candle>,
-        source: &Source,
-        (from_us, to_us): (u64, u64),
-        limit: usize,
-    ) -> Vec<Candle> {
-        let served = lock(&self.0);
-        let Some(served) = served.as_ref().filter(|_| from_us < to_us) else { return stored };
-        let mut rows: BTreeMap<u64, Candle> =
-            stored.into_iter().map(|candle| (candle.open_us, candle)).collect();
-        let newer = served.minutes.range((source.clone(), from_us)..(source.clone(), to_us));
-        rows.extend(newer.map(|((_, open_us), candle)| (*open_us, candle.clone())));
-        let before = rows.len().saturating_sub(limit);
-        rows.into_values().skip(before).collect()
-    }
-
-    fn publish(&self, rows: &[Candle], proofs: Arc<Proofs>, watermark: WallTime) {
-        let mut served = lock(&self.0);
-        let served = served.get_or_insert_default();
-        served.minutes.extend(rows.iter().map(|row| (row.key(), row.clone())));
-        (served.proofs, served.watermark) = (proofs, watermark);
-    }
-}
 
 /// Writes candles into a local fork, without a lease, until the cluster responds or the worker stops.
 pub async fn run(context: &ScopeContext, feeder: &mut Feeder, stop: &CancellationToken) {
@@ -97,7 +46,7 @@ pub async fn run(context: &ScopeContext, feeder: &mut Feeder, stop: &Cancellatio
     tracing::warn!(%scope, "cluster unreachable; writing in isolation for this region's readers only");
     let ended = writer.run(feeder, stop).await;
     feeder.end();
-    *lock(&served.isolated_rows().0) = None;
+    served.isolated_rows().clear();
     match ended {
         Ok(()) => tracing::warn!(%scope, "no longer writing in isolation"),
         Err(error) => tracing::error!(%scope, %error, "cannot write in isolation"),
@@ -176,29 +125,5 @@ impl IsolatedWriter<'_> {
         };
         self.pending = pending.into_iter().skip(written).collect();
         self.opened_at = sealed_at;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::tiers::warm::batch::tests::row;
-
-    #[test]
-    fn isolated_candles_overlay_the_stored_ones() {
-        let isolated = IsolatedRows::default();
-        let stored = || vec![row("BTC/USD", 1, 1), row("BTC/USD", 2, 2)];
-        let source = stored()[0].source.clone();
-        let closes = |limit, to_us| -> Vec<i64> {
-            let rows = isolated.overlay(stored(), &source, (0, to_us), limit);
-            rows.iter().map(|candle| candle.close).collect()
-        };
-        assert_eq!((closes(9, u64::MAX), isolated.freshness()), (vec![1, 2], None));
-        let updates = [row("BTC/USD", 2, 5), row("BTC/USD", 3, 6), row("ETH/USD", 3, 9)];
-        isolated.publish(&updates, Arc::default(), WallTime(4));
-        assert_eq!(isolated.freshness(), Some((Arc::default(), WallTime(4))));
-        assert_eq!(closes(9, u64::MAX), [1, 5, 6]);
-        assert_eq!(closes(2, u64::MAX), [5, 6], "the latest");
-        assert_eq!(closes(9, updates[1].open_us), [1, 5]);
     }
 }
