@@ -1,7 +1,7 @@
 //! One region's connection to the simulated venue, which offers a live stream and a history of the trades in
 //! [`crate::market`].
 //!
-//! Sequencing, gap repair, confirmation and watermarks are handled by the product's own [`Stream`]. This file replaces
+//! Sequencing, gap detection, confirmation and watermarks are handled by the product's own [`Stream`]. This file replaces
 //! only the sockets and frames.
 
 use crate::market::{self, PRICE_SCALE, QTY_SCALE};
@@ -11,15 +11,15 @@ use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::{BootTime, Clock};
 use cryptorun_platform::dial::UrlError;
 use cryptorun_worker::ingest::feed::{
-    ConnectionPhase, FeedEvent, FeedReport, SymbolReport, SymbolState, Via,
+    ConnectionPhase, FeedEvent, FeedReport, SymbolReport, SymbolState,
 };
 use cryptorun_worker::ingest::history::{HistoryError, ListedTrades, TradeHistory};
 use cryptorun_worker::ingest::ids::IdSet;
-use cryptorun_worker::ingest::intake::{FetchKind, IntakeAction};
+use cryptorun_worker::ingest::intake::{IntakeAction, Now};
 use cryptorun_worker::ingest::model::{
     IdRange, Instrument, PairStatus, Source, Symbol, Trade, VenueId,
 };
-use cryptorun_worker::ingest::region_updates::{RegionUpdate, UPDATES_MAX, Update};
+use cryptorun_worker::ingest::region_updates::{RegionUpdate, UPDATES_MAX};
 use cryptorun_worker::ingest::sequence::{FollowedPairs, ResumePoints};
 use cryptorun_worker::ingest::session::Feed;
 use cryptorun_worker::ingest::settings::VenueSettings;
@@ -218,77 +218,28 @@ impl Connection {
                 subscribe(stream, now);
             }
             let mut requests = Vec::new();
-            stream.request_missing_trades(now, self.adapter.as_ref(), &mut requests);
+            stream.review_gaps(now, self.adapter.as_ref(), &mut requests);
             if let Some((priority, _)) =
                 stream.confirmation_due(now, ConfirmationTiming::at(now_us))
             {
                 stream.request_latest_trades(priority, self.adapter.as_ref(), &mut requests);
-            }
-            // Loop, because a page of history that fills only part of a gap causes a request for the next page.
-            while !requests.is_empty() {
-                let fetch = match requests.remove(0) {
-                    IntakeAction::Fetch(fetch) => fetch,
-                    other => {
-                        out.push(other);
-                        continue;
-                    }
-                };
-                let page = |ids: &IdSet| TradePage {
-                    trades: market::trades(&stream.source, ids),
-                    next: None,
-                    unreadable_rows: 0,
-                };
-                match (fetch.kind, self.venue.listed_for_repair(&stream.source)) {
-                    (FetchKind::Trades, Ok(ids)) => {
-                        stream.on_gap_page(now, page(&ids), self.adapter.as_ref(), &mut requests);
-                    }
-                    (FetchKind::Trades, Err(_)) => stream.on_gap_page_failed(now),
-                    (_, Ok(ids)) => {
+                match self.venue.listed_for_repair(&stream.source) {
+                    Ok(ids) => {
                         let latest = ids.last().map(|id| IdSet::span(id, id)).unwrap_or_default();
-                        stream.on_latest_trades(
-                            now,
-                            page(&latest),
-                            now_us - LIST_LAG_US,
-                            true,
-                            None,
-                            out,
-                        );
+                        let trades = market::trades(&stream.source, &latest);
+                        let page = TradePage { trades, next: None, unreadable_rows: 0 };
+                        stream.on_latest_trades(now, page, now_us - LIST_LAG_US, true, None, out);
                     }
-                    (_, Err(_)) => stream.confirmation_failed(now),
+                    Err(_) => stream.confirmation_failed(now),
                 }
             }
             stream.advance_watermark(now, now_us, 0, out);
         }
     }
 
-    fn apply(
-        &mut self,
-        RegionUpdate { region, update }: RegionUpdate,
-        out: &mut Vec<IntakeAction>,
-    ) {
-        let now = self.venue.clock.boot();
-        let is_repair = matches!(update, Update::Repaired(_));
-        match update {
-            Update::Trades(trades) | Update::Repaired(trades) => {
-                for trade in trades {
-                    let Some(stream) = self.streams.get_mut(&trade.source.symbol) else { continue };
-                    match is_repair {
-                        true => stream.on_repaired_trade(now, trade, &region, out),
-                        false => stream.backfill(now, trade, Via::Region(region.clone()), out),
-                    }
-                }
-            }
-            Update::Complete { source, at_us } => {
-                if let Some(stream) = self.streams.get_mut(&source.symbol) {
-                    stream.on_region_watermark(now, at_us, out);
-                }
-            }
-            Update::Evidence { source, fact } => {
-                if let Some(stream) = self.streams.get_mut(&source.symbol) {
-                    stream.on_region_evidence(now, fact, out);
-                }
-            }
-        }
+    fn apply(&mut self, update: RegionUpdate, out: &mut Vec<IntakeAction>) {
+        let wall = WallTime(market::now_us(&self.venue.world) / 1000);
+        update.apply(Now { boot: self.venue.clock.boot(), wall }, self.id, &mut self.streams, out);
     }
 
     fn publish_report(&self) {

@@ -250,10 +250,10 @@ async fn route_updates(
     mut updates: mpsc::Receiver<RegionUpdate>,
     open: watch::Receiver<OpenConnections>,
 ) {
-    while let Some(RegionUpdate { region, update }) = updates.recv().await {
+    while let Some(RegionUpdate { via, update }) = updates.recv().await {
         let part_for = |it: &Connection| {
             let update = update.filter_by_pairs(&it.feed.pairs.borrow())?;
-            Some((it.feed.updates.clone(), RegionUpdate { region: region.clone(), update }))
+            Some((it.feed.updates.clone(), RegionUpdate { via: via.clone(), update }))
         };
         let parts: Vec<_> =
             open.borrow().all.iter().filter(|it| it.carries_trades).filter_map(part_for).collect();

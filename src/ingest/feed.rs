@@ -35,7 +35,8 @@ pub enum FeedEvent {
         source: Source,
         gap: FeedGap,
     },
-    /// The trades with these ids are missing, and the venue no longer lists them.
+    /// These ids cannot be repaired: they are from an absence, or may have been issued just before a restart of the
+    /// numbering.
     GapLost {
         source: Source,
         ids: IdRange,
@@ -259,7 +260,6 @@ pub struct SymbolReport {
     pub gaps: u64,
     pub gaps_open: u32,
     pub ids_missing: u64,
-    pub ids_lost: u64,
     pub checksums_passed: u64,
     pub checksums_failed: u64,
     pub book_resyncs: u64,
@@ -281,7 +281,6 @@ impl SymbolReport {
     pub fn add_counters(&mut self, other: &Self) {
         self.trades += other.trades;
         self.gaps += other.gaps;
-        self.ids_lost += other.ids_lost;
         self.checksums_failed += other.checksums_failed;
     }
 

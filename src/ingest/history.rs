@@ -20,6 +20,7 @@ use cryptorun_core::wire::RestLimit;
 
 use super::ids::IdSet;
 use super::model::{IdRange, Source, Symbol, Trade, VenueId};
+use super::sequence::SHORT_GAP_MAX_US;
 use super::series::{in_series_of, is_out_of_order, venue_id};
 
 /// The maximum number of pages fetched for one time range. A page holds a thousand trades, so needing more pages for a
@@ -87,6 +88,33 @@ pub struct ListedTrades {
     pub covered_ids: IdSet,
     /// The ids in `covered_ids` that the venue never assigned to a trade.
     pub skipped_ids: IdSet,
+}
+
+impl ListedTrades {
+    /// Returns what a page shows about `ids`, whose trades happened by `until_us`.
+    pub fn on_page(mut page: TradePage, paging: Paging, ids: IdRange, until_us: u64) -> Self {
+        page.trades = page.trades.into_iter().map(|trade| in_series_of(ids.first, trade)).collect();
+        let latest_us = until_us.saturating_add(SERIES_TIME_TOLERANCE_US);
+        if page.trades.iter().any(|trade| ids.contains(trade.id) && trade.at_us > latest_us) {
+            return Self::default();
+        }
+        let (first, last) =
+            (page.trades.first().map(|it| it.id), page.trades.last().map(|it| it.id));
+        let listed = match (paging, first.zip(last)) {
+            // When paging backwards, a full page says nothing about ids below its first trade. A shorter page has
+            // reached the start of the venue's history, and is handled below.
+            (Paging::Backwards(_), Some((first, last))) if page.next.is_some() => {
+                IdSet::span(first, last)
+            }
+            (_, Some((_, last))) => IdSet::span(0, last),
+            (_, None) if page.extends_beyond(ids, paging) => IdSet::span(0, ids.last),
+            (_, None) => IdSet::new(),
+        };
+        let covered_ids = IdSet::span(ids.first, ids.last).within(&listed);
+        let skipped_ids = covered_ids.within(&page.skipped_ids());
+        page.trades.retain(|trade| ids.contains(trade.id));
+        Self { trades: page.trades, covered_ids, skipped_ids }
+    }
 }
 
 #[async_trait]
@@ -205,7 +233,7 @@ impl TradeHistory for VenueHistories {
     }
 }
 
-/// One venue's trade history. It shares the REST rate limit with the feed's gap repair.
+/// One venue's trade history. It shares the REST rate limit with the feed.
 pub struct VenueHistory {
     rest: Arc<RestClient>,
     adapter: Mutex<Adapter>,
@@ -283,13 +311,14 @@ impl VenueHistory {
         source: &Source,
         wanted: u64,
         times_us: &RangeInclusive<u64>,
+        priority: Priority,
     ) -> Result<TradePage, HistoryError> {
         let at = |at_us| TradeCursor { at_us, id: None };
         // Invariant: the page at `early` does not begin after the wanted trade.
         let (mut early, mut late_us) = (at(*times_us.start()), *times_us.end());
         let mut from = early;
         for _ in 0..SEARCH_STEPS_MAX {
-            let mut page = self.fetch_page(source, from, Priority::GapRepair).await?;
+            let mut page = self.fetch_page(source, from, priority).await?;
             // The venue may have restarted its trade numbering within this page. Keep only the run of trades whose ids
             // are closest to the wanted id.
             page.trades.sort_by_key(|trade| (trade.at_us, trade.id));
@@ -364,40 +393,25 @@ impl TradeHistory for VenueHistory {
     ) -> Result<ListedTrades, HistoryError> {
         self.load_instrument(&source.symbol, Priority::Listing).await?;
         let paging = self.adapter().venue.capabilities().paging;
-        let mut page = match paging {
+        let is_long = times_us.end().saturating_sub(*times_us.start()) > SHORT_GAP_MAX_US
+            && ids.count() > paging.page_size();
+        let priority = if is_long { Priority::LongGap } else { Priority::GapRepair };
+        let page = match paging {
             Paging::ByTime => {
-                self.search_page_by_id(source, venue_id(ids.first), &times_us).await?
+                self.search_page_by_id(source, venue_id(ids.first), &times_us, priority).await?
             }
             Paging::Forwards(_) | Paging::Backwards(_) => {
-                let from = paging.cursor(ids, *times_us.start());
-                self.fetch_page(source, from, Priority::GapRepair).await?
+                self.fetch_page(source, paging.cursor(ids, *times_us.start()), priority).await?
             }
         };
-        page.trades = page.trades.into_iter().map(|trade| in_series_of(ids.first, trade)).collect();
-        let latest_us = times_us.end().saturating_add(SERIES_TIME_TOLERANCE_US);
-        if page.trades.iter().any(|trade| ids.contains(trade.id) && trade.at_us > latest_us) {
+        // An empty page counts only while the venue lists the pair's other trades. Otherwise its lists may be failing.
+        if page.trades.is_empty()
+            && page.extends_beyond(ids, paging)
+            && self.latest_trades(&source.symbol, priority).await?.trades.is_empty()
+        {
             return Ok(ListedTrades::default());
         }
-        let (first, last) =
-            (page.trades.first().map(|it| it.id), page.trades.last().map(|it| it.id));
-        let listed = match (paging, first.zip(last)) {
-            // When paging backwards, a full page says nothing about ids below its first trade. A shorter page has
-            // reached the start of the venue's history, and is handled below.
-            (Paging::Backwards(_), Some((first, last))) if page.next.is_some() => {
-                IdSet::span(first, last)
-            }
-            (_, Some((_, last))) => IdSet::span(0, last),
-            // An empty page counts only while the venue lists the pair's other trades.
-            (_, None) if page.extends_beyond(ids, paging) => {
-                let latest = self.latest_trades(&source.symbol, Priority::GapRepair).await?;
-                if latest.trades.is_empty() { IdSet::new() } else { IdSet::span(0, ids.last) }
-            }
-            (_, None) => IdSet::new(),
-        };
-        let covered_ids = IdSet::span(ids.first, ids.last).within(&listed);
-        let skipped_ids = covered_ids.within(&page.skipped_ids());
-        page.trades.retain(|trade| ids.contains(trade.id));
-        Ok(ListedTrades { trades: page.trades, covered_ids, skipped_ids })
+        Ok(ListedTrades::on_page(page, paging, ids, *times_us.end()))
     }
 
     async fn candles(

@@ -26,11 +26,11 @@ use cryptorun_platform::clock::BootTime;
 
 use super::decimal::DecimalError;
 use super::delay::DelayEstimator;
-use super::feed::{BookGap, ConnectionPhase, FeedEvent, FeedReport, UnreadableFrame, Via};
+use super::feed::{BookGap, ConnectionPhase, FeedEvent, FeedReport, UnreadableFrame};
 use super::lag::LagAllowance;
 use super::model::{Source, Symbol, Trade};
 use super::pace::MessageBudget;
-use super::region_updates::{RegionUpdate, Update};
+use super::region_updates::RegionUpdate;
 use super::rest::{Priority, RestResponse};
 use super::sequence::ResumePoints;
 use super::stream::{LIST_LAG_US, Stream, SubscriptionFailure};
@@ -72,7 +72,7 @@ pub struct Now {
 
 impl Now {
     /// Returns the venue timestamp `at_us`, or `None` if it is implausibly far ahead of the local clock.
-    fn plausible_venue_time(self, at_us: u64) -> Option<u64> {
+    pub(crate) fn plausible_venue_time(self, at_us: u64) -> Option<u64> {
         (at_us <= self.wall.0.saturating_mul(1_000).saturating_add(VENUE_CLOCK_AHEAD_MAX_US))
             .then_some(at_us)
     }
@@ -114,7 +114,6 @@ pub struct Fetch {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FetchKind {
-    Trades,
     LatestTrades,
     /// A page of trades that is searched for the first trade after the venue restarted its numbering.
     SeriesStart,
@@ -209,6 +208,11 @@ impl Intake {
 
     pub fn capabilities(&self) -> Capabilities {
         self.capabilities
+    }
+
+    #[cfg(test)]
+    pub(crate) fn venue(&self) -> &dyn VenueAdapter {
+        self.venue.as_ref()
     }
 
     pub fn connected(&mut self, now: Now, out: &mut Actions) {
@@ -379,7 +383,7 @@ impl Intake {
                             self.venue.fills_of_last_trade(),
                             out,
                         );
-                        stream.request_missing_trades(now.boot, self.venue.as_ref(), out);
+                        stream.review_gaps(now.boot, self.venue.as_ref(), out);
                     }
                 }
             }
@@ -432,43 +436,14 @@ impl Intake {
             if self.report_counters.maintenance.is_none() {
                 stream.check_book(now.boot, is_stalled, self.venue.as_ref(), out);
             }
-            stream.request_missing_trades(now.boot, self.venue.as_ref(), out);
+            stream.review_gaps(now.boot, self.venue.as_ref(), out);
         }
         self.send_requests(now, out);
     }
 
-    /// Applies an update from another region: trades, a watermark, or information about trade ids. Also works while
-    /// disconnected.
+    /// Applies an update from the worker. Also works while disconnected.
     pub fn on_region_update(&mut self, now: Now, update: RegionUpdate, out: &mut Actions) {
-        let RegionUpdate { region, update } = update;
-        match update {
-            Update::Trades(trades) => {
-                for trade in trades {
-                    if let Some(stream) = self.stream_of(&trade.source) {
-                        stream.backfill(now.boot, trade, Via::Region(region.clone()), out);
-                    }
-                }
-            }
-            Update::Repaired(trades) => {
-                for trade in trades {
-                    if let Some(stream) = self.stream_of(&trade.source) {
-                        stream.on_repaired_trade(now.boot, trade, &region, out);
-                    }
-                }
-            }
-            Update::Complete { source, at_us } => {
-                if let Some((at_us, stream)) =
-                    now.plausible_venue_time(at_us).zip(self.stream_of(&source))
-                {
-                    stream.on_region_watermark(now.boot, at_us, out);
-                }
-            }
-            Update::Evidence { source, fact } => {
-                if let Some(stream) = self.stream_of(&source) {
-                    stream.on_region_evidence(now.boot, fact, out);
-                }
-            }
-        }
+        update.apply(now, self.capabilities.venue, &mut self.streams, out);
     }
 
     fn stream_of(&mut self, source: &Source) -> Option<&mut Stream> {
@@ -507,10 +482,6 @@ impl Intake {
         let Some(stream) = self.streams.get_mut(symbol) else { return };
         let page = || ok_or_log(fetch, venue.decode_trades(symbol, &response?.body));
         match fetch.kind {
-            FetchKind::Trades => match page() {
-                Some(page) => stream.on_gap_page(now.boot, page, venue, out),
-                None => stream.on_gap_page_failed(now.boot),
-            },
             FetchKind::LatestTrades => match page() {
                 Some(page) => {
                     let lag_us = stream.first_trade_after(&page).map(|it| at_us.saturating_sub(it));

@@ -3,7 +3,7 @@
 //! Each venue has a folder in `venue/`, whose adapter parses frames without I/O. The intake (`intake.rs`),
 //! also without I/O, tracks books and trade ids and detects gaps. The session loop (`session.rs`) owns the socket and
 //! the clock. Recordings, the simulator and live venues therefore run the same code. `connections.rs` combines a venue's
-//! connections into one feed.
+//! connections into one feed. A feed only reports its gaps; `repairer.rs` decides how the worker fills them.
 //!
 //! Invariants:
 //!  1. Each trade id of a source is emitted at most once, and a missing id is reported as a gap.
@@ -33,6 +33,7 @@ pub mod pace;
 pub mod progress;
 pub mod recording;
 pub mod region_updates;
+pub mod repairer;
 pub mod rest;
 pub mod sequence;
 pub mod series;

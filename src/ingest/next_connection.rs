@@ -45,10 +45,8 @@ impl NextConnection {
                 match action {
                     IntakeAction::Emit(FeedEvent::Trade(trade, _)) => self.trades.push(trade),
                     IntakeAction::Send(text) => self.socket.send(text).await?,
-                    // Skip requests for missing trades. The connection that is being replaced makes them, because it
-                    // knows which trades are missing.
-                    IntakeAction::Fetch(fetch)
-                        if matches!(fetch.kind, FetchKind::Trades | FetchKind::SeriesStart) => {}
+                    // Only the connection that is being replaced knows the numbering so far.
+                    IntakeAction::Fetch(fetch) if fetch.kind == FetchKind::SeriesStart => {}
                     IntakeAction::Fetch(fetch) => self.socket.start_fetch(fetch),
                     IntakeAction::Reconnect(reason) => return Err(reason.into()),
                     IntakeAction::Emit(_) | IntakeAction::PrepareReplacement => {}

@@ -1,25 +1,33 @@
-//! Updates that other regions send to a feed: missing trades, information about which trade ids exist, and watermarks
-//! for use while the feed is disconnected.
+//! Updates that a feed gets from other regions and from repairs: missing trades, information about which trade ids
+//! exist, and watermarks for use while the feed is disconnected.
 
-use super::feed::Fact;
-use super::model::{Source, Trade};
+use super::feed::{Fact, Via};
+use super::ids::IdSet;
+use super::intake::{Actions, Now};
+use super::model::{Source, Symbol, Trade, VenueId};
 use super::sequence::FollowedPairs;
-use cryptorun_core::types::region::RegionName;
+use super::stream::Stream;
+use std::collections::BTreeMap;
 
 /// The capacity of a feed's update channel. Senders block when it is full.
 pub const UPDATES_MAX: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegionUpdate {
-    pub region: RegionName,
+    pub via: Via,
     pub update: Update,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Update {
     Trades(Vec<Trade>),
-    /// Trades that are missing or wrong in the event log. They are stored even if the feed has already seen them.
-    Repaired(Vec<Trade>),
+    /// Trades that are wrong in the event log. They are stored although the feed has already seen them.
+    Corrected(Vec<Trade>),
+    /// The feed need not wait for these ids any longer.
+    Settled {
+        source: Source,
+        ids: IdSet,
+    },
     /// The region has sent all trades of the source up to and including `at_us`.
     Complete {
         source: Source,
@@ -32,6 +40,47 @@ pub enum Update {
     },
 }
 
+impl RegionUpdate {
+    /// Passes the update to those of a venue's streams that it concerns.
+    pub fn apply(
+        self,
+        now: Now,
+        venue: VenueId,
+        streams: &mut BTreeMap<Symbol, Stream>,
+        out: &mut Actions,
+    ) {
+        let mut with_stream = |source: &Source, apply: &mut dyn FnMut(&mut Stream)| {
+            streams
+                .get_mut(&source.symbol)
+                .into_iter()
+                .filter(|_| source.venue == venue)
+                .for_each(apply);
+        };
+        let is_correction = matches!(self.update, Update::Corrected(_));
+        match self.update {
+            Update::Trades(trades) | Update::Corrected(trades) => {
+                for trade in trades {
+                    with_stream(&trade.source, &mut |it| match is_correction {
+                        true => it.emit_backfilled(now.boot, trade.clone(), self.via.clone(), out),
+                        false => it.backfill(now.boot, trade.clone(), self.via.clone(), out),
+                    });
+                }
+            }
+            Update::Settled { source, ids } => {
+                with_stream(&source, &mut |it| it.on_settled(&ids, out))
+            }
+            Update::Complete { source, at_us } => {
+                if let Some(at_us) = now.plausible_venue_time(at_us) {
+                    with_stream(&source, &mut |it| it.on_region_watermark(now.boot, at_us, out));
+                }
+            }
+            Update::Evidence { source, fact } => {
+                with_stream(&source, &mut |it| it.on_region_evidence(now.boot, fact, out));
+            }
+        }
+    }
+}
+
 impl Update {
     /// Returns the part of the update that concerns these pairs, if any.
     pub(crate) fn filter_by_pairs(&self, pairs: &FollowedPairs) -> Option<Self> {
@@ -42,8 +91,10 @@ impl Update {
         };
         match self {
             Self::Trades(trades) => own(trades).map(Self::Trades),
-            Self::Repaired(trades) => own(trades).map(Self::Repaired),
-            Self::Complete { source, .. } | Self::Evidence { source, .. } => {
+            Self::Corrected(trades) => own(trades).map(Self::Corrected),
+            Self::Complete { source, .. }
+            | Self::Evidence { source, .. }
+            | Self::Settled { source, .. } => {
                 pairs.contains_key(&source.symbol).then(|| self.clone())
             }
         }

@@ -7,8 +7,7 @@
 //! Invariants:
 //!
 //! 1. Each id is accepted at most once.
-//! 2. Every id between the first and the highest is accepted, missing, given up as lost, or known to be unused by the
-//!    venue.
+//! 2. Every id between the first and the highest is accepted, missing, or no longer awaited.
 
 use std::collections::BTreeMap;
 
@@ -28,9 +27,6 @@ const RESUMED_RANGES_MAX: usize = 64;
 pub struct TradeSequence {
     last: Option<TradeIdAndTime>,
     missing: IdSet,
-    /// The number of ids that could not be recovered. It is kept so that the reported share of missing trades is
-    /// accurate.
-    lost_id_count: u64,
     /// The first trade since the venue last restarted its trade numbering, if this process knows of a restart.
     series_first_trade: Option<TradeIdAndTime>,
     /// See [`FollowedPair::since_us`].
@@ -82,6 +78,12 @@ impl ResumePoint {
                 self.missing.splice(at..=at, before.into_iter().chain(after));
             }
         }
+    }
+
+    /// Returns the ids that a feed still expects: those of its gaps, and all after its last trade.
+    pub fn unseen(&self) -> IdSet {
+        let later = IdRange { first: self.last.id.saturating_add(1), last: u64::MAX - 1 };
+        self.missing.iter().map(|it| it.ids).chain([later]).collect()
     }
 
     /// Forgets the remaining parts of a gap.
@@ -169,11 +171,8 @@ impl TradeSequence {
         self.series_first_trade = Some(first);
     }
 
-    /// Removes ids from the missing set without counting them as lost. Returns those that were missing.
-    pub fn remove_from_missing(&mut self, range: IdRange) -> IdSet {
-        let dismissed = self.missing.within(&IdSet::span(range.first, range.last));
+    pub fn remove_from_missing(&mut self, range: IdRange) {
         self.missing.remove_range(range);
-        dismissed
     }
 
     pub fn observe(&mut self, trade: &Trade) -> SequenceVerdict {
@@ -200,13 +199,6 @@ impl TradeSequence {
         self.last.is_some_and(|last| id <= last.id) && !self.missing.contains(id)
     }
 
-    /// Declares ids unobtainable. Returns those that were in fact still missing.
-    pub fn mark_lost(&mut self, range: IdRange) -> Vec<IdRange> {
-        let lost = self.remove_from_missing(range);
-        self.lost_id_count += lost.count();
-        lost.into()
-    }
-
     pub fn last(&self) -> Option<TradeIdAndTime> {
         self.last
     }
@@ -217,10 +209,6 @@ impl TradeSequence {
 
     pub fn missing(&self) -> &IdSet {
         &self.missing
-    }
-
-    pub fn lost_id_count(&self) -> u64 {
-        self.lost_id_count
     }
 }
 
@@ -257,11 +245,8 @@ mod tests {
         assert_eq!(sequence.observe(&trade(13)), SequenceVerdict::FillsGap);
         assert_eq!(sequence.observe(&trade(13)), SequenceVerdict::Duplicate);
         assert_eq!(sequence.observe(&trade(9)), SequenceVerdict::Duplicate);
-        assert_eq!(
-            sequence.mark_lost(missing),
-            [IdRange { first: 12, last: 12 }, IdRange { first: 14, last: 14 }]
-        );
-        assert_eq!((sequence.has_gap(), sequence.lost_id_count()), (false, 2));
+        sequence.remove_from_missing(missing);
+        assert!(!sequence.has_gap());
         assert_eq!(sequence.observe(&trade(14)), SequenceVerdict::Duplicate);
     }
 

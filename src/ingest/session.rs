@@ -172,8 +172,7 @@ impl VenueSession {
                 }
             }
             for action in actions.drain(..) {
-                // While disconnected, only emit events and drop other actions. Requests for missing trades resume with
-                // the next connection.
+                // While disconnected, only emit events and drop other actions.
                 if let IntakeAction::Emit(event) = action
                     && self.emit(event, stop).await.is_err()
                 {

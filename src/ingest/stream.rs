@@ -5,7 +5,7 @@
 mod book_depth;
 mod book_repair;
 mod confirmation;
-mod gap_repair;
+mod gaps;
 mod renumbering;
 mod subscription;
 mod tally;
@@ -22,9 +22,8 @@ use crate::model::{Instrument, PairStatus, Source, Symbol, Trade};
 use crate::sequence::{ResumePoint, SequenceVerdict, SeriesAssignment, TradeSequence};
 use crate::venue::{Capabilities, Channel};
 use confirmation::Confirmation;
-use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::clock::BootTime;
-use gap_repair::{OpenGap, PageRequest};
+use gaps::OpenGap;
 use renumbering::Renumbering;
 use subscription::Subscription;
 
@@ -60,7 +59,6 @@ pub struct Stream {
     last_id_before_halt: Option<u64>,
     suspected_renumbering: Option<Renumbering>,
     gaps: Vec<OpenGap>,
-    page_request: Option<PageRequest>,
     book: VerifiedBook,
     disconnected_since: Option<BootTime>,
     report: SymbolReport,
@@ -108,7 +106,6 @@ impl Stream {
             last_id_before_halt: None,
             suspected_renumbering: None,
             gaps: missing.iter().map(|it| OpenGap::new(it.ids, it.since_us, None)).collect(),
-            page_request: None,
             book,
             disconnected_since: None,
             report: SymbolReport::default(),
@@ -127,7 +124,7 @@ impl Stream {
         self.book.reset(now);
         self.subscriptions().for_each(Subscription::disconnected);
         // REST requests are dropped with their connection.
-        (self.page_request, self.confirmation) = (None, Confirmation::default());
+        self.confirmation = Confirmation::default();
     }
 
     /// Updates the pair's entry from the venue's list; `listed` is `None` if the list lacks the pair.
@@ -178,7 +175,7 @@ impl Stream {
 
     /// Continues where another connection stopped, after both have received the same data for a while.
     pub fn take_over(&mut self, now: BootTime, before: Self) {
-        (self.sequence, self.gaps, self.page_request) = (before.sequence, before.gaps, None);
+        (self.sequence, self.gaps) = (before.sequence, before.gaps);
         self.is_latest_trade_known |= before.is_latest_trade_known;
         (self.confirmation_order, self.last_id_before_halt) =
             (before.confirmation_order, before.last_id_before_halt);
@@ -240,18 +237,14 @@ impl Stream {
         }
     }
 
-    /// Emits a trade that is missing or wrong in the event log, even if it has been seen.
-    pub fn on_repaired_trade(
+    /// Emits a trade from REST or from another region, even if it has been seen.
+    pub(crate) fn emit_backfilled(
         &mut self,
         now: BootTime,
         trade: Trade,
-        region: &RegionName,
+        via: Via,
         out: &mut Actions,
     ) {
-        self.emit_backfilled(now, trade, Via::Region(region.clone()), out);
-    }
-
-    fn emit_backfilled(&mut self, now: BootTime, trade: Trade, via: Via, out: &mut Actions) {
         if self.sequence.is_in_later_series(trade.id) {
             return; // This trade follows a restart of the venue's numbering. It is fetched again once the first trade after the restart is known.
         }
@@ -308,16 +301,12 @@ impl Stream {
     pub fn on_region_evidence(&mut self, now: BootTime, fact: Fact, out: &mut Actions) {
         match fact {
             Fact::Latest(latest) => self.on_region_confirmation(now, latest),
-            Fact::NotIssued(ids) | Fact::NotRecorded(ids) => {
-                self.sequence.remove_from_missing(ids);
-                self.close_filled_gaps(out);
-            }
             Fact::SeriesBegan(first)
                 if self.sequence.last().is_none() || self.sequence.is_in_later_series(first.id) =>
             {
                 self.enter_series(first, out);
             }
-            Fact::SeriesBegan(_) => {}
+            Fact::SeriesBegan(_) | Fact::NotIssued(_) | Fact::NotRecorded(_) => {}
         }
     }
 
@@ -373,7 +362,6 @@ impl Stream {
             is_listing_known: self.is_listing_known(),
             gaps_open: self.gaps.len() as u32 + u32::from(self.book.broken_since().is_some()),
             ids_missing: self.sequence.missing().count(),
-            ids_lost: self.sequence.lost_id_count(),
             quote,
             liquidity: quote.and(self.book.liquidity.latest()),
             last_quote: self.book.last_quote,

@@ -1,5 +1,9 @@
 //! Builders of sample trades, symbols and instruments for tests.
 
+mod lone_repair;
+
+pub use lone_repair::{LoneRepair, with_repair};
+
 use crate::model::{Instrument, PairStatus, Side, Source, Symbol, Trade, VenueId};
 
 pub fn symbol(text: &str) -> Symbol {

@@ -169,15 +169,6 @@ impl Paging {
         }
     }
 
-    /// Returns the range of `missing` ids to request next: the lowest range when paging forwards or by time, and the
-    /// highest when paging backwards. One page can then show the trades on both sides of the range.
-    pub fn next_range(self, missing: &IdSet) -> Option<IdRange> {
-        match self {
-            Self::ByTime | Self::Forwards(_) => missing.ranges().next(),
-            Self::Backwards(_) => missing.ranges().next_back(),
-        }
-    }
-
     /// Returns the cursor for requesting the page that contains `ids`. `since_us` is the time of the trade before those
     /// ids.
     pub fn cursor(self, ids: IdRange, since_us: u64) -> TradeCursor {

@@ -608,10 +608,10 @@ impl Venues for FakeConnections {
             events.clone(),
         ));
         let repairs = async move {
-            while let Some(RegionUpdate { region, update }) = pending_updates.recv().await {
-                let (Update::Repaired(trades) | Update::Trades(trades)) = update else { continue };
+            while let Some(RegionUpdate { via, update }) = pending_updates.recv().await {
+                let (Update::Corrected(trades) | Update::Trades(trades)) = update else { continue };
                 for trade in trades {
-                    drop(events.send(FeedEvent::Trade(trade, Via::Region(region.clone()))).await);
+                    drop(events.send(FeedEvent::Trade(trade, via.clone())).await);
                 }
             }
         };

@@ -4,11 +4,11 @@
 //! frame must not make old trades count again. The list also shows the series' first trade. Trades that arrive in the
 //! meantime are dropped, and become an ordinary gap of the new series.
 
-use super::gap_repair::{REPAIR_WAIT, REPAIR_WAIT_MAX};
 use super::{Stream, Tally};
 use crate::feed::{Fact, FeedEvent, Via};
 use crate::intake::{Actions, FetchKind, IntakeAction};
 use crate::model::{IdRange, Trade};
+use crate::repairer::{RETRY_WAIT, RETRY_WAIT_MAX};
 use crate::rest::Priority;
 use crate::sequence::{SeriesAssignment, TradeIdAndTime};
 use crate::series::{self, SERIES_SPAN};
@@ -98,7 +98,7 @@ impl Stream {
         suspicion.is_requested = false;
         let Some(TradePage { trades, unreadable_rows, .. }) = page else {
             suspicion.retry_at =
-                now + exponential_delay(REPAIR_WAIT, suspicion.failures, REPAIR_WAIT_MAX);
+                now + exponential_delay(RETRY_WAIT, suspicion.failures, RETRY_WAIT_MAX);
             suspicion.failures = suspicion.failures.saturating_add(1);
             self.suspected_renumbering = Some(suspicion);
             return;
@@ -136,9 +136,9 @@ impl Stream {
             None if suspicion.unconfirming_responses + 1 < ATTEMPTS_MAX => {
                 suspicion.retry_at = now
                     + exponential_delay(
-                        REPAIR_WAIT,
+                        RETRY_WAIT,
                         suspicion.unconfirming_responses,
-                        REPAIR_WAIT_MAX,
+                        RETRY_WAIT_MAX,
                     );
                 suspicion.unconfirming_responses += 1;
                 self.suspected_renumbering = Some(suspicion);
@@ -180,6 +180,6 @@ impl Stream {
         self.close_filled_gaps(out);
         self.sequence.begin_series(first);
         self.tally = Tally::default();
-        (self.suspected_renumbering, self.page_request) = (None, None);
+        self.suspected_renumbering = None;
     }
 }

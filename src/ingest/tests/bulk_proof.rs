@@ -128,7 +128,7 @@ impl Market {
             json!({ "result": { "P": rows, "last": "0" } })
         };
         harness.respond(FetchKind::LatestTrades, list);
-        harness.respond(FetchKind::Trades, list);
+        harness.fill_gaps(list);
         let ticker = |pair: usize| {
             let at_ms = match *tickers {
                 Tickers::Empty => return None,

@@ -248,7 +248,7 @@ impl KrakenVenue {
     fn respond(&mut self, harness: &mut IntakeHarness) {
         harness.receive_frame(r#"{"channel":"heartbeat"}"#);
         let page = |_: &Fetch| json!({ "result": { "ODD": self.history, "last": "0" } });
-        harness.respond(FetchKind::Trades, page);
+        harness.fill_gaps(page);
         for request in harness.requests() {
             let (method, channel) = (&request["method"], &request["params"]["channel"]);
             for name in request["params"]["symbol"].as_array().into_iter().flatten() {
@@ -370,9 +370,7 @@ fn bad_history_row_is_skipped_and_older_precision_is_read() {
     assert_eq!(trade_ids(&harness, "ODD/USD"), [1, 2, 4, 5, 6, 7, 8, 9].into(), "at once");
     let is_exact = |event: &FeedEvent| matches!(event, FeedEvent::Trade(it, _) if (it.id, it.price, it.price_scale) == (2, 10_001, 2));
     assert!(harness.events.iter().any(is_exact));
-    run(&mut harness, 30, |harness| venue.respond(harness));
-    let odd = harness.symbol_report("ODD/USD");
-    assert_eq!((odd.ids_lost, odd.gaps_open), (1, 0));
+    assert_eq!(harness.symbol_report("ODD/USD").ids_missing, 1);
 }
 
 #[test]

@@ -1,10 +1,11 @@
 //! A test harness that drives a connection's state machine (`Intake`) without a socket. Tests read its requests and
 //! respond as the venue would.
 
-use crate::feed::{FeedEvent, FeedGap, FeedReport, SymbolReport};
+use crate::feed::{FeedEvent, FeedGap, FeedReport, SymbolReport, Via};
 use crate::intake::{EndReason, Fetch, FetchKind, Intake, IntakeAction, Now};
 use crate::model::Symbol;
-use crate::rest::RestResponse;
+use crate::region_updates::{RegionUpdate, Update};
+use crate::rest::{Priority, RestResponse};
 use crate::sequence::{FollowedPair, ResumePoints};
 use crate::test_util::symbol;
 use crate::venue::VenueAdapter;
@@ -66,6 +67,21 @@ impl IntakeHarness {
             self.run_step(|intake, at, actions| {
                 intake.on_rest_response(at, &fetch, response.as_ref(), actions)
             });
+        }
+    }
+
+    /// Fills each pair's gaps from a list of its trades, as the worker's repair would.
+    pub fn fill_gaps<B: ToString>(&mut self, list: impl Fn(&Fetch) -> B) {
+        for (symbol, _) in self.report().symbols.into_iter().filter(|(_, it)| it.ids_missing > 0) {
+            let (last, venue) =
+                (self.symbol_report(symbol.as_str()).last_trade, self.intake.venue());
+            let (kind, priority) = (FetchKind::LatestTrades, Priority::GapRepair);
+            let fetch = Fetch { symbol, kind, path: String::new(), priority };
+            let body = list(&fetch).to_string();
+            let mut trades = venue.decode_trades(&fetch.symbol, body.as_bytes()).unwrap().trades;
+            trades.retain(|trade| last.is_some_and(|last| trade.id < last.id));
+            let update = RegionUpdate { via: Via::History, update: Update::Trades(trades) };
+            self.run_step(|intake, now, actions| intake.on_region_update(now, update, actions));
         }
     }
 

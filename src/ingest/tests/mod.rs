@@ -12,6 +12,7 @@ mod liquidity;
 mod numbering;
 mod okx;
 mod region_updates;
+mod repairer;
 mod replay;
 mod rest;
 mod samples;

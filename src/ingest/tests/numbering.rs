@@ -1,14 +1,16 @@
 //! Tests of silent streams, skipped ids and restarted ids, for each kind of paging. They use a manual clock.
 
 use crate::feed::{Fact, FeedEvent, Latest, Via};
+use crate::history::ListedTrades;
 use crate::ids::IdSet;
 use crate::intake::{Fetch, FetchKind, IntakeAction};
 use crate::model::{IdRange, Trade, VenueId};
+use crate::region_updates::{RegionUpdate, Update};
 use crate::sequence::TradeIdAndTime;
 use crate::series::SERIES_SPAN;
 use crate::settings::VenueSettings;
 use crate::stream::{ConfirmationTiming, LIST_LAG_US, Stream};
-use crate::test_util::{instrument, source, trade};
+use crate::test_util::{LoneRepair, instrument, source, trade};
 use crate::venue::{Channel, Paging, TradeCursor, TradePage, VenueAdapter};
 use cryptorun_platform::clock::BootTime;
 use std::time::Duration;
@@ -19,6 +21,7 @@ const VENUES: [VenueId; 3] = [VenueId::Kraken, VenueId::Binance, VenueId::Okx];
 struct Market {
     venue: Box<dyn VenueAdapter>,
     stream: Stream,
+    repair: LoneRepair,
     now: BootTime,
     /// All trades so far. REST lists those from the index `listed_from` on.
     trades: Vec<Trade>,
@@ -39,6 +42,7 @@ impl Market {
         let mut market = Self {
             venue,
             stream,
+            repair: LoneRepair::default(),
             now,
             trades,
             listed_from: 0,
@@ -75,28 +79,57 @@ impl Market {
                 }
             }
             self.stream.advance_watermark(now, now_us, 0, &mut out);
-            self.stream.request_missing_trades(now, self.venue.as_ref(), &mut out);
+            self.stream.review_gaps(now, self.venue.as_ref(), &mut out);
             if let Some((priority, _)) =
                 self.stream.confirmation_due(now, ConfirmationTiming::at(now_us))
             {
                 self.stream.request_latest_trades(priority, self.venue.as_ref(), &mut out);
             }
-            while !out.is_empty() {
+            loop {
                 for action in std::mem::take(&mut out) {
                     match action {
-                        IntakeAction::Emit(event) => self.events.push(event),
+                        IntakeAction::Emit(event) => {
+                            self.repair.observe(&event);
+                            self.events.push(event);
+                        }
                         IntakeAction::Fetch(fetch) => self.respond(&fetch, &mut out),
                         _ => {}
                     }
+                }
+                if out.is_empty() && !self.repair_once(&mut out) {
+                    break;
                 }
             }
         }
     }
 
+    /// Serves the repair's next request, and returns whether it had one.
+    fn repair_once(&mut self, out: &mut Vec<IntakeAction>) -> bool {
+        let Some(request) = self.repair.next_request(self.now) else { return false };
+        let (paging, source) = (self.venue.capabilities().paging, source());
+        let from = paging.cursor(request.ids, *request.times_us.start());
+        let path = self.venue.trades_path(&source.symbol, from).unwrap();
+        let page = self.page(false, &path);
+        let listed = ListedTrades::on_page(page, paging, request.ids, *request.times_us.end());
+        let (updates, verdicts) = self.repair.on_listed(self.now, &source, &request, listed);
+        self.events.extend(verdicts);
+        for RegionUpdate { via, update } in updates {
+            match update {
+                Update::Trades(trades) => {
+                    trades
+                        .into_iter()
+                        .for_each(|it| self.stream.backfill(self.now, it, via.clone(), out));
+                }
+                Update::Settled { ids, .. } => self.stream.on_settled(&ids, out),
+                other => panic!("{other:?}"),
+            }
+        }
+        true
+    }
+
     fn respond(&mut self, fetch: &Fetch, out: &mut Vec<IntakeAction>) {
-        let (now, page) = (self.now, self.page(fetch));
+        let (now, page) = (self.now, self.page(fetch.kind == FetchKind::LatestTrades, &fetch.path));
         match fetch.kind {
-            FetchKind::Trades => self.stream.on_gap_page(now, page, self.venue.as_ref(), out),
             FetchKind::SeriesStart => self.stream.on_series_start_page(now, Some(page), out),
             _ => {
                 _ = self.stream.on_latest_trades(
@@ -109,10 +142,10 @@ impl Market {
                 )
             }
         }
-        self.stream.request_missing_trades(now, self.venue.as_ref(), out);
+        self.stream.review_gaps(now, self.venue.as_ref(), out);
     }
 
-    fn page(&self, Fetch { kind, path, .. }: &Fetch) -> TradePage {
+    fn page(&self, is_latest: bool, path: &str) -> TradePage {
         let number = |name| {
             path.split(['?', '&'])
                 .find_map(|it| it.strip_prefix(name)?.parse::<u64>().ok())
@@ -120,7 +153,7 @@ impl Market {
         };
         let listed = self.trades[self.listed_from..].iter().cloned();
         let (mut trades, full): (Vec<Trade>, _) = match self.venue.capabilities().paging {
-            _ if *kind == FetchKind::LatestTrades => (listed.rev().take(50).collect(), usize::MAX),
+            _ if is_latest => (listed.rev().take(50).collect(), usize::MAX),
             Paging::ByTime => {
                 (listed.filter(|it| it.at_us * 1000 > number("since=")).take(1000).collect(), 1000)
             }
@@ -131,8 +164,7 @@ impl Market {
                 (listed.rev().filter(|it| it.id < number("after=")).take(100).collect(), 100)
             }
         };
-        let pages_by_time = self.venue.capabilities().paging == Paging::ByTime;
-        let last = trades.last().filter(|_| pages_by_time && trades.len() == full);
+        let last = trades.last().filter(|_| trades.len() == full);
         let next = last.map(|it| TradeCursor { at_us: it.at_us, id: None });
         trades.sort_by_key(|it| it.id);
         TradePage { trades, next, unreadable_rows: 0 }

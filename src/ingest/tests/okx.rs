@@ -116,11 +116,12 @@ fn sequence_gaps_are_detected_and_sequence_resets_are_accepted() {
         harness.receive_frame(json!({ "arg": arg, "data": [trade(id)] }));
     }
     assert_eq!(harness.gaps(), [FeedGap::Trades(IdRange { first: 8, last: 9 })]);
-    assert!(harness.fetches[0].path.ends_with("instId=BTC-USD&type=1&after=108&limit=100"));
-    harness.respond(
-        FetchKind::Trades,
-        |_| json!({ "code": "0", "data": [trade(10), trade(9), trade(8), trade(7)] }),
-    );
+    let venue = harness.intake.venue();
+    let from = venue.capabilities().paging.cursor(IdRange { first: 8, last: 9 }, 0);
+    let path = venue.trades_path(&"BTC/USD".parse().unwrap(), from).unwrap();
+    assert!(path.ends_with("instId=BTC-USD&type=1&after=108&limit=100"));
+    harness
+        .fill_gaps(|_| json!({ "code": "0", "data": [trade(10), trade(9), trade(8), trade(7)] }));
     assert_eq!(
         (harness.symbol_report("BTC/USD").trades, harness.symbol_report("BTC/USD").state),
         (4, SymbolState::Live)

@@ -17,7 +17,7 @@ fn disconnected_feed_continues_with_trades_from_other_regions() {
     let now = Now { boot: BootTime(1), wall: WallTime(100_000) };
     let mut apply = |update| {
         let mut actions = Vec::new();
-        let update = RegionUpdate { region: "us-west-2".into(), update };
+        let update = RegionUpdate { via: Via::Region("us-west-2".into()), update };
         intake.on_region_update(now, update, &mut actions);
         let events = actions.into_iter().map(|act| match act {
             IntakeAction::Emit(event) => event,
@@ -41,7 +41,7 @@ fn disconnected_feed_continues_with_trades_from_other_regions() {
     assert_eq!(apply(complete(9_000_000)), []);
     let closed = FeedEvent::GapClosed { source: source(), gap };
     assert_eq!(apply(Update::Trades(vec![trade(7)])), [from_region(7), closed]);
-    // A trade that was already seen is ignored in `Update::Trades`, but emitted again in `Update::Repaired`.
+    // A trade that was already seen is ignored in `Update::Trades`, but emitted again in `Update::Corrected`.
     assert_eq!(apply(Update::Trades(vec![trade(6)])), []);
-    assert_eq!(apply(Update::Repaired(vec![trade(6)])), [from_region(6)]);
+    assert_eq!(apply(Update::Corrected(vec![trade(6)])), [from_region(6)]);
 }

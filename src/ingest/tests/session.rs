@@ -81,6 +81,8 @@ impl MockRest {
             "/0/public/Trades",
             json!({"error":[],"result":{"XXBTZUSD": rows, "last": "0"}}),
         );
+        let pair = json!({"pair_decimals": 1, "lot_decimals": 8});
+        self.respond("/0/public/AssetPairs", json!({"error":[],"result":{"XXBTZUSD": pair}}));
     }
 }
 
@@ -160,6 +162,7 @@ fn start_session(id: VenueId, resume: Option<ResumePoint>, connects: bool) -> Mo
     let opened =
         Connections::open(platform, dial, Arc::new(rest.clone()), &settings, &resume, sender);
     let (session, feed) = opened.expect("settings");
+    let events = test_util::with_repair(&feed, events, session.history(&settings));
     let stop = CancellationToken::new();
     tokio::spawn(session.run(stop.clone()));
     MockVenue { sockets, rest, feed, events, stop }
@@ -169,7 +172,8 @@ fn start_session(id: VenueId, resume: Option<ResumePoint>, connects: bool) -> Mo
 async fn feed_without_a_connection_emits_trades_from_other_regions() {
     let mut venue = start_session(VenueId::Kraken, None, false);
     let trades = vec![test_util::trade(7)];
-    let region_update = RegionUpdate { region: "us-west-2".into(), update: Update::Trades(trades) };
+    let region_update =
+        RegionUpdate { via: Via::Region("us-west-2".into()), update: Update::Trades(trades) };
     venue.feed.updates.send(region_update).await.unwrap();
     let expected = FeedEvent::Trade(test_util::trade(7), Via::Region("us-west-2".into()));
     assert_eq!(venue.next_non_watermark().await, expected);
@@ -399,8 +403,8 @@ async fn gap_is_reported_and_filled_before_the_watermark_advances() {
     connection.send(trades("update", [7])).await;
     assert_eq!(venue.trade_ids(1).await, [7]);
     let requests = venue.rest.requested_paths.lock().expect("a lock").clone();
-    assert_eq!(requests.len(), 1);
-    assert!(requests[0].starts_with("/0/public/Trades?pair=XBTUSD&since="), "{requests:?}");
+    assert_eq!(requests.len(), 2, "the pair's precision, and its trades");
+    assert!(requests[1].starts_with("/0/public/Trades?pair=XBTUSD&since="), "{requests:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -409,9 +413,11 @@ async fn trades_missed_during_downtime_are_fetched_on_resume() {
     venue.rest.list_trades(1..=60);
     let mut connection = venue.accept_live().await;
     connection.send(trades("snapshot", 50..=60)).await;
-    let mut ids = venue.trade_ids(43).await;
+    let mut ids = venue.trade_ids(40).await;
     ids.sort_unstable();
-    assert_eq!(ids, (11..=13).chain(21..=60).collect::<Vec<_>>());
+    assert_eq!(ids, (21..=60).collect::<Vec<_>>());
+    let update = Update::Settled { source: source(), ids: crate::ids::IdSet::span(11, 13) };
+    venue.feed.updates.send(RegionUpdate { via: Via::Log, update }).await.unwrap();
     venue.wait_for_report(|report| btc_report(report).gaps_open == 0).await;
 }
 
@@ -453,7 +459,7 @@ async fn ids_that_the_venues_list_skips_are_not_issued() {
     }
     assert_eq!(skipped, [(3, 3), (5, 5)]);
     let report = venue.wait_for_report(|report| btc_report(report).gaps_open == 0).await;
-    assert_eq!((btc_report(&report).ids_lost, btc_report(&report).backfilled), (0, 1));
+    assert_eq!(btc_report(&report).backfilled, 1);
     feeding.abort();
 }
 
@@ -477,9 +483,7 @@ async fn gap_holds_the_watermark_for_a_minute_and_repair_continues() {
     assert!((4..10).contains(&requests), "asked {requests} times within a minute");
 
     venue.rest.list_trades(1..=6);
-    let report = venue.feed.report.clone();
-    while !matches!(venue.next_non_watermark().await, FeedEvent::GapClosed { .. }) {}
-    assert_eq!(btc_report(&report.borrow()).ids_lost, 0);
+    while !matches!(venue.next_non_watermark().await, FeedEvent::Trade(_, Via::History)) {}
     assert!(begun.elapsed() < Duration::from_secs(100));
     feeding.abort();
 }
@@ -653,7 +657,7 @@ async fn history_ending_before_a_gap_does_not_mark_trades_lost() {
     let requests = venue.rest.requested_paths.lock().expect("a lock").clone();
     let requests = requests.iter().filter(|path| path.contains("since=")).count();
     assert!((10..20).contains(&requests), "asked {requests} times within five minutes");
-    assert_eq!(btc_report(&venue.feed.report.borrow()).ids_lost, 0);
+    assert_eq!(btc_report(&venue.feed.report.borrow()).ids_missing, 3);
     venue.rest.list_trades(1..=5); // A page that ends exactly at the gap's end is enough to fill it.
     assert_eq!(venue.trade_ids(3).await, [3, 4, 5]);
     assert_eq!(venue.next_non_watermark().await, FeedEvent::GapClosed { source: source(), gap });
@@ -777,7 +781,7 @@ async fn a_venue_clock_far_ahead_moves_no_watermark() {
 #[tokio::test(start_paused = true)]
 async fn a_slow_consumer_loses_nothing() {
     let (mut venue, mut connection) = subscribed().await;
-    let count = 2 * crate::session::EVENTS_MAX as u64;
+    let count = 3 * crate::session::EVENTS_MAX as u64;
     let sending = tokio::spawn(async move {
         for first in (1..=count).step_by(64) {
             let row = |id: u64| {

@@ -232,14 +232,13 @@ fn absence_is_repaired_only_if_it_is_short_and_small() {
         stream.on_trade(BootTime::default(), next, &mut out);
         let report = stream.report(BootTime::default());
         let IntakeAction::Emit(event) = out.remove(0) else { panic!("no event") };
-        (event, report.ids_missing, report.ids_lost)
+        (event, report.ids_missing)
     };
     let first_event = |absent_for_us, missed| first_event_after(30 * DAY_US, absent_for_us, missed);
     let ids = |missed: u64| IdRange { first: 101, last: 100 + missed };
-    let repaired =
-        |n| (FeedEvent::GapOpened { source: source(), gap: FeedGap::Trades(ids(n)) }, n, 0);
+    let repaired = |n| (FeedEvent::GapOpened { source: source(), gap: FeedGap::Trades(ids(n)) }, n);
     let skipped =
-        |n| (FeedEvent::Evidence { source: source(), fact: Fact::NotRecorded(ids(n)) }, 0, 0);
+        |n| (FeedEvent::Evidence { source: source(), fact: Fact::NotRecorded(ids(n)) }, 0);
     assert_eq!(first_event(Some(7 * DAY_US), 10_000), repaired(10_000));
     assert_eq!(first_event(Some(DAY_US), 300_030), skipped(300_030));
     assert_eq!(

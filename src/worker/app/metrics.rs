@@ -171,8 +171,7 @@ fn export_feeds(worker: &WorkerState, page: &Metrics) {
         let paused = report.rest_paused_until - worker.platform.clock.boot();
         page.venue_rest_paused_seconds.set(labels, paused.as_secs_f64());
         let pairs = || report.symbols.values();
-        let lost = report.total(|pair| pair.ids_lost) + worker.hot.lost(venue);
-        page.trades_lost_total.record(labels, lost);
+        page.trades_lost_total.record(labels, worker.hot.lost(venue));
         // Wait until every pair's status is known: a count that rose from zero at each start would look like newly
         // halted pairs.
         if pairs().next().is_none() || !pairs().all(|pair| pair.is_listing_known) {

@@ -4,11 +4,12 @@
 //! ids the venue issued  ⊇  ids in the event log  ⊇  ids in candles, ids in tables
 //! ```
 //!
-//! A difference that outlasts the tier's grace period is a hole. Holes are filled from the local event log, then from
-//! other regions, then from the venue. Trades that none of these has are recorded as lost.
+//! A difference that outlasts the tier's grace period is a hole. Feeds, comparisons and scrubs only report missing ids;
+//! `holes.rs` collects them, and `repair.rs` fills them from the event logs and the venue.
 
 pub mod exchange;
 mod facts;
+mod holes;
 pub mod log_scrubber;
 mod repair;
 
@@ -82,6 +83,14 @@ pub struct CoveredScope {
     /// How long a trade may take from the event log to this region's replica of the scope.
     pub grace: Duration,
     pub results: Arc<CheckResults>,
+}
+
+impl CoveredScope {
+    /// Sends missing or corrected trades to the scope's writer, and returns whether it took them in time. It takes them
+    /// only between batches, and only while it holds the lease.
+    async fn refill(&self, refill: Refill) -> bool {
+        matches!(tokio::time::timeout(self.grace, self.refills.send(refill)).await, Ok(Ok(())))
+    }
 }
 
 pub struct CoverageConfig {

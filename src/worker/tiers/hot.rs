@@ -2,7 +2,7 @@
 //!
 //! All regions receive the same trades from the venues, so they exchange only compact announcements of trade ids. A
 //! region pushes a trade only if the peer has not announced it in time. A region whose own feed is down asks for all
-//! trades to be pushed immediately.
+//! trades to be pushed immediately. Trades that have left memory are not pushed; the coverage repair fetches them.
 //!
 //! Invariants:
 //! 1. The ledger, from which other regions learn what this one stores, lists a trade only after it is on the local disk.
@@ -41,7 +41,7 @@ pub use reconcile::{
 pub use venue_ranking::UNCERTAIN_CLOCK_ERROR_US;
 
 use crate::ingest::decimal::render;
-use crate::ingest::feed::{ConnectionPhase, FeedEvent, FeedReport, Via};
+use crate::ingest::feed::{ConnectionPhase, FeedEvent, FeedGap, FeedReport, Via};
 use crate::ingest::history::TradeHistory;
 use crate::ingest::model::{IdRange, Source, Symbol, Trade, VenueId};
 use crate::ingest::region_updates::{RegionUpdate, Update};
@@ -98,9 +98,12 @@ pub struct HotTier {
     ledger: Arc<Ledger>,
     /// The number that the event log's oldest segment had when the coverage ledger was last told about deleted trades.
     first_segment: AtomicU64,
-    /// By venue, the number of trades that the coverage repair has marked as lost.
+    /// By venue, the number of trades that the repair has marked as lost.
     lost: Mutex<BTreeMap<VenueId, u64>>,
-    conflict_found: Notify,
+    /// Signals that a comparison found event logs that differ.
+    difference_found: Notify,
+    /// Signals that a feed's gap is in the event log, or may have ended.
+    pub(crate) gaps_changed: Notify,
     recent: Mutex<RecentTrades>,
     lags: Mutex<LagTracker>,
     peer_quotes: Mutex<quotes::PeerQuotes>,
@@ -215,7 +218,8 @@ impl HotTier {
             ledger: Arc::new(ledger),
             first_segment: AtomicU64::new(0),
             lost: Mutex::default(),
-            conflict_found: Notify::new(),
+            difference_found: Notify::new(),
+            gaps_changed: Notify::new(),
             recent: Mutex::new(recent),
             lags: Mutex::default(),
             peer_quotes: Mutex::default(),
@@ -249,6 +253,10 @@ impl HotTier {
             if let Some(FeedEvent::Evidence { source, fact }) = run.last() {
                 self.record_venue_fact(source, *fact);
             }
+        }
+        let opens_gap = |it: &_| matches!(it, FeedEvent::GapOpened { gap: FeedGap::Trades(_), .. });
+        if events.iter().any(opens_gap) {
+            self.gaps_changed.notify_one();
         }
     }
 
@@ -296,16 +304,16 @@ impl HotTier {
         &self.ledger
     }
 
-    /// Waits until a comparison with another region's event log finds two different trades with the same id.
-    pub(crate) async fn conflict_found(&self) {
-        self.conflict_found.notified().await;
+    /// Waits until a comparison with another region's event log finds missing or conflicting trades.
+    pub(crate) async fn difference_found(&self) {
+        self.difference_found.notified().await;
     }
 
     pub(crate) fn count_lost(&self, venue: VenueId, trades: u64) {
         *lock(&self.lost).entry(venue).or_default() += trades;
     }
 
-    /// Returns how many of a venue's trades the coverage repair has marked as lost since the process started.
+    /// Returns how many of a venue's trades the repair has marked as lost since the process started.
     pub fn lost(&self, venue: VenueId) -> u64 {
         lock(&self.lost).get(&venue).copied().unwrap_or(0)
     }
@@ -439,28 +447,28 @@ impl HotTier {
         }
     }
 
-    /// Passes another region's update to the venue's feed, which stores the missing trades like its own.
-    async fn send_to_feed(&self, venue: VenueId, region: &RegionName, update: Update) {
+    /// Passes an update to the venue's feed, which stores the missing trades like its own.
+    pub(crate) async fn send_to_feed(&self, venue: VenueId, via: &Via, update: Update) {
         if let Some(feed) = self.config.feeds.get(&venue).filter(|feed| !feed.is_idle()) {
-            drop(feed.updates.send(RegionUpdate { region: region.clone(), update }).await);
+            drop(feed.updates.send(RegionUpdate { via: via.clone(), update }).await);
         }
     }
 
     /// Builds the `State` message that tells `region` which of a venue's trades this region has. Also returns the
     /// offset after the newest trade that the message covers.
     fn link_state_for(&self, venue: VenueId, region: &RegionName) -> (LinkState, u64) {
-        let (after, first) = self.push_delay(venue, region);
+        let after = self.push_delay(venue, region);
         let after_ms = u32::try_from(after.as_millis()).unwrap_or(u32::MAX);
         let sources = self.sources_for(venue, region).into_iter();
         let recent = self.recent();
         let held = |source: Source| SourceState { ids: recent.received_ids(&source), source };
-        (LinkState { after_ms, first, sources: sources.map(held).collect() }, recent.end_offset())
+        (LinkState { after_ms, sources: sources.map(held).collect() }, recent.end_offset())
     }
 
-    /// Returns how long `region` should wait for this region to announce a trade before it pushes that trade here, and
-    /// whether `region` is the first to push. The region that holds this region's hot scope, or else the nearest
+    /// Returns how long `region` should wait for this region to announce a trade before it pushes that trade here.
+    /// The region that holds this region's hot scope, or else the nearest
     /// region, pushes first. Each further region waits one announcement delay longer.
-    fn push_delay(&self, venue: VenueId, region: &RegionName) -> (Duration, bool) {
+    fn push_delay(&self, venue: VenueId, region: &RegionName) -> Duration {
         let paths = self.config.regions.link_statuses();
         let one_way = |to: &RegionName| {
             let measured = paths.get(to).map(|path| Duration::from_micros(path.usual_us / 2));
@@ -482,7 +490,7 @@ impl HotTier {
         });
         let uses_own_feed = is_live && !stands_in(region);
         let first = if uses_own_feed { announce_delay } else { Duration::ZERO };
-        (first + announce_delay.saturating_mul(turns), turns == 0)
+        first + announce_delay.saturating_mul(turns)
     }
 
     pub fn region(&self) -> &RegionName {

@@ -236,14 +236,11 @@ impl Ledger {
         VenueFactsPage { change: state.venue_fact_changes, facts: facts.collect() }
     }
 
-    /// Returns the skipped ids and numbering restarts of each source that has any.
-    pub(super) fn numbering_facts(&self) -> Vec<(Source, SourceVenueFacts)> {
-        let state = lock(&self.0);
-        let facts = state.sources.iter().map(|(source, record)| (source, &record.facts));
-        let facts = facts.filter(|(_, it)| {
-            !it.not_issued.is_empty() || !it.not_recorded.is_empty() || it.series.is_some()
-        });
-        facts.map(|(source, facts)| (source.clone(), facts.clone())).collect()
+    /// Returns the first trade of the current numbering, for each source whose venue has restarted it.
+    pub(super) fn series_starts(&self) -> Vec<(Source, TradeIdAndTime)> {
+        let start =
+            |(source, it): (&Source, &SourceRecord)| Some((source.clone(), it.facts.series?));
+        lock(&self.0).sources.iter().filter_map(start).collect()
     }
 
     /// Records, by source, the last id in segments that the log has deleted.

@@ -14,6 +14,7 @@ use cryptorun_worker::ingest::model::{Symbol, VenueId};
 use cryptorun_worker::ingest::sequence::ResumePoints;
 use cryptorun_worker::ingest::session::{EVENTS_MAX, Feed};
 use cryptorun_worker::ingest::settings::VenueSettings;
+use cryptorun_worker::ingest::test_util::with_repair;
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -65,6 +66,7 @@ fn connect_worker_as(
         sender,
     )
     .unwrap();
+    let events = with_repair(&feed, events, session.history(&settings));
     let stop = CancellationToken::new();
     tokio::spawn(session.run(stop.clone()));
     let (btc, ids, gaps) = ("BTC/USD".parse().unwrap(), BTreeSet::new(), Vec::new());

@@ -63,11 +63,12 @@ impl LogSummary {
                 self.resume_points.entry(trade.source.clone()).or_insert(first).add_trade(seen);
             }
             FeedEvent::GapOpened { source, gap: FeedGap::Trades(ids) } => {
-                if let Some(resume) = self.resume_points.get_mut(source) {
-                    let missing = MissingIds { ids: *ids, since_us: resume.last.at_us };
-                    resume.remove_gap(*ids);
-                    resume.missing.push(missing);
-                }
+                // A feed that stands in for another region's begins with a gap.
+                let last = TradeIdAndTime { id: ids.first.saturating_sub(1), at_us: 0 };
+                let first = ResumePoint { last, missing: Vec::new() };
+                let resume = self.resume_points.entry(source.clone()).or_insert(first);
+                resume.remove_gap(*ids);
+                resume.missing.push(MissingIds { ids: *ids, since_us: resume.last.at_us });
             }
             FeedEvent::GapClosed { source, gap: FeedGap::Trades(ids) } => {
                 if let Some(resume) = self.resume_points.get_mut(source) {

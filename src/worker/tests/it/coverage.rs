@@ -156,6 +156,29 @@ async fn trades_missed_everywhere_are_refetched_or_marked_lost() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn comparison_finds_a_trade_that_only_the_ledger_has_and_waits_for_its_repair() {
+    let lab = TestWorkers::start_three([BTC; 3]);
+    lab.run(20, &[BTC]).await;
+    lab.state().is_history_down = true;
+    let (east, at_us) = (lab.site(EAST).shared, lab.now().0 * 1000);
+    let trades = [lab.state().issue_trade(source(BTC), at_us)];
+    east.hot.on_stored(&[FeedEvent::Trade(trades[0].clone(), Via::Feed)]);
+    [WEST, EU].iter().for_each(|region| lab.state().deliver(region, &trades));
+    lab.run(20, &[BTC]).await;
+    let is_logged = || {
+        let (events, _) = east.log.read(Default::default()).unwrap();
+        events.iter().any(|it| matches!(it, FeedEvent::Trade(it, _) if *it == trades[0]))
+    };
+    assert!(!is_logged());
+    east.hot.begin_comparing();
+    lab.run(20, &[BTC]).await;
+    let run = east.hot.comparison();
+    let found = run.comparisons.iter().map(|it| (it.progress.borrow().received, it.error.clone()));
+    assert_eq!(Vec::from_iter(found), [(1, None), (0, None)]);
+    assert!(is_logged());
+}
+
+#[tokio::test(start_paused = true)]
 async fn trades_of_a_lost_file_are_stored_again() {
     let lab = TestWorkers::start_three([BOTH; 3]);
     lab.run(30, &[BTC, ETH]).await;

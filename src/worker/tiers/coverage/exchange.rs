@@ -61,7 +61,7 @@ impl CoverageTracker {
             let wanted = async {
                 tokio::select! {
                     () = self.exchange_now.notified() => {}
-                    () = self.config.hot.conflict_found() => {}
+                    () = self.config.hot.difference_found() => {}
                 }
             };
             if timeout(EXCHANGE_RETRY, wanted).await.is_ok() {

@@ -5,7 +5,6 @@
 
 use super::CoverageTracker;
 use crate::ingest::feed::Fact;
-use crate::ingest::ids::IdSet;
 use crate::replication::protocol::VENUE_FACTS;
 use crate::storage::codec::{decode, encode};
 use crate::tiers::ledger::facts::VenueFactsPage;
@@ -86,22 +85,14 @@ impl CoverageTracker {
         Some((peer_id, decode(&body).ok()?))
     }
 
-    /// Tells the feeds which ids the venues skipped and where they restarted their numbering, so that the feeds stop
-    /// waiting for those ids and use the new numbering.
+    /// Tells the feeds where the venues restarted their numbering.
     async fn send_numbering_to_feeds(&self) {
-        let numbered = self.ledger.numbering_facts();
+        let began = self.ledger.series_starts();
         let resume =
-            if numbered.is_empty() { BTreeMap::new() } else { self.config.hot.resume_points() };
-        for (source, facts) in numbered {
-            let resume = resume.get(&source);
-            let gaps: IdSet = resume.iter().flat_map(|it| &it.missing).map(|it| it.ids).collect();
-            let series = facts.series.filter(|first| resume.is_none_or(|it| it.last.id < first.id));
-            let skipped = gaps.within(&facts.not_issued);
-            let absent = gaps.within(&facts.not_recorded);
-            let settled =
-                skipped.ranges().map(Fact::NotIssued).chain(absent.ranges().map(Fact::NotRecorded));
-            for fact in settled.chain(series.map(Fact::SeriesBegan)) {
-                self.config.hot.send_venue_fact_to_feed(source.clone(), fact).await;
+            if began.is_empty() { BTreeMap::new() } else { self.config.hot.resume_points() };
+        for (source, first) in began {
+            if resume.get(&source).is_none_or(|it| it.last.id < first.id) {
+                self.config.hot.send_venue_fact_to_feed(source, Fact::SeriesBegan(first)).await;
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Reads trades that were evicted from memory back from the event log, for API clients and lagging regions.
+//! Reads trades that were evicted from memory back from the event log, for API clients and repairs.
 
 use super::HotTier;
 use super::recent::ReceivedTrade;
@@ -87,13 +87,6 @@ impl HotTier {
     /// Returns the id after which a source's trades still wait for their sync.
     pub(crate) fn last_durable_id(&self, source: &Source) -> u64 {
         self.log.as_ref().and_then(|log| log.last_durable_id(source)).unwrap_or(u64::MAX)
-    }
-
-    /// Returns the ids that the feed knows to be missing and fetches by itself.
-    pub(crate) fn gaps_of_feed(&self, source: &Source) -> IdSet {
-        let points = self.log.as_ref().map(|log| log.resume_points(source.venue));
-        let resume = points.and_then(|mut points| points.remove(&source.symbol));
-        resume.into_iter().flat_map(|resume| resume.missing).map(|missing| missing.ids).collect()
     }
 
     pub(super) async fn with_log<T: Send + 'static>(

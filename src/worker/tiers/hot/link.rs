@@ -6,6 +6,7 @@ use super::message::{LinkMessage, LinkState};
 use super::peer::PeerProgress;
 use super::quotes;
 use super::recent::RecentTrades;
+use crate::ingest::feed::Via;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{Source, VenueId};
 use crate::ingest::region_updates::Update;
@@ -50,21 +51,19 @@ async fn receive_updates(
     mut rx: mpsc::Receiver<Bytes>,
     peer: &Mutex<PeerProgress>,
 ) {
+    let via = Via::Region(region.clone());
     while let Some(bytes) = rx.recv().await {
         match codec::decode(&bytes) {
-            Ok(LinkMessage::State(state)) => {
-                let gone = lock(peer).reset(state, &hot.recent());
-                *lock(peer).catch_up() = hot.catch_up_cursor(&gone);
-            }
+            Ok(LinkMessage::State(state)) => lock(peer).reset(state, &hot.recent()),
             Ok(LinkMessage::Have(gained)) => {
                 let gained = lock(peer).apply_announcement(gained);
                 hot.on_announced(&gained);
             }
             Ok(LinkMessage::Trades(trades)) => {
-                hot.send_to_feed(venue, region, Update::Trades(trades)).await
+                hot.send_to_feed(venue, &via, Update::Trades(trades)).await
             }
             Ok(LinkMessage::Complete { source, at_us }) => {
-                hot.send_to_feed(venue, region, Update::Complete { source, at_us }).await;
+                hot.send_to_feed(venue, &via, Update::Complete { source, at_us }).await;
             }
             Ok(LinkMessage::Quotes(quotes)) => hot.record_peer_quotes(region, quotes),
             Err(error) => {
@@ -95,11 +94,6 @@ async fn send_updates(
             let state = hot.link_state_for(venue, region);
             out.extend(own.state_to_send(state, hot.recent().first()).map(LinkMessage::State));
         }
-        let cursor = *lock(peer).catch_up();
-        let (past, rest) = match cursor {
-            Some(cursor) => hot.read_at_cursor(cursor).await.unwrap_or_default(),
-            None => (Vec::new(), None),
-        };
         let wait = {
             let recent = hot.recent();
             out.extend(own.ids_to_announce(&recent, now).map(LinkMessage::Have));
@@ -110,11 +104,7 @@ async fn send_updates(
                 *allowed.entry(source.clone()).or_insert_with(|| hot.may_share(source, region))
             };
             let mut peer = lock(peer);
-            let mut due = peer.take_missing(past);
-            if *peer.catch_up() == cursor {
-                *peer.catch_up() = rest; // Advance the cursor only if no `State` message from the peer has reset it during the read.
-            }
-            due.extend(peer.take_due(&recent, now));
+            let mut due = peer.take_due(&recent, now);
             due.retain(|trade| may_share(&trade.source));
             out.extend(
                 due.chunks(TRADES_PER_MESSAGE_MAX).map(|some| LinkMessage::Trades(some.to_vec())),
@@ -124,10 +114,7 @@ async fn send_updates(
             out.extend(complete.map(|(source, at_us)| LinkMessage::Complete { source, at_us }));
             let push = peer.next_due().map(|at| (at - now).max(MIN_PUSH_WAIT));
             let announce = own.next_due(&recent).map(|at| at - now);
-            match rest {
-                Some(_) => Duration::ZERO,
-                None => push.into_iter().chain(announce).fold(POLL_INTERVAL, Duration::min),
-            }
+            push.into_iter().chain(announce).fold(POLL_INTERVAL, Duration::min)
         };
         let peer_has_no_feed = lock(peer).has_no_feed();
         if peer_has_no_feed {
@@ -173,7 +160,6 @@ impl Announced {
             let (known_ms, now_ms) = (known.after_ms, state.after_ms);
             known_ms.abs_diff(now_ms) < PUSH_DELAY_TOLERANCE_MS
                 && (known_ms == 0) == (now_ms == 0)
-                && known.first == state.first
                 && sources(known) == sources(&state)
         };
         if self.next_offset >= first && self.state.as_ref().is_some_and(is_same) {

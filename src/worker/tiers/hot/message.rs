@@ -29,9 +29,6 @@ pub struct LinkState {
     /// How long the receiver of this message waits for the sender to announce a trade's id, before it pushes that trade
     /// to the sender.
     pub after_ms: u32,
-    /// Whether the receiver is the first peer from which the sender wants missing trades. Only that peer also pushes
-    /// older trades from its event log.
-    pub first: bool,
     pub sources: Vec<SourceState>,
 }
 

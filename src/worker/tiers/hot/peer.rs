@@ -1,6 +1,5 @@
 //! Tracks which trades one other region has, and which must be pushed to it. Performs no I/O.
 
-use super::catch_up::CatchUpCursor;
 use super::id_deltas::{IdDeltas, LastIds};
 use super::message::LinkState;
 use super::recent::RecentTrades;
@@ -21,16 +20,13 @@ pub struct PeerProgress {
     next_offset: u64,
     /// The trades that will be pushed unless the peer announces them first, as `(push deadline, offset of the trade)`.
     pending_pushes: VecDeque<(BootTime, u64)>,
-    /// Position in the event log while sending evicted trades that the peer lacks.
-    catch_up: Option<CatchUpCursor>,
     /// By source, the time in the last `Complete` message sent to the peer.
     sent_watermarks_us: BTreeMap<Source, u64>,
 }
 
 impl PeerProgress {
-    /// Replaces what is known about the peer with its new `State` message. If the peer wants missing trades from this
-    /// region first, returns for each source the first trade that the peer lacks and that is no longer in memory here.
-    pub fn reset(&mut self, state: LinkState, recent: &RecentTrades) -> Vec<(Source, u64)> {
+    /// Replaces what is known about the peer with its new `State` message.
+    pub fn reset(&mut self, state: LinkState, recent: &RecentTrades) {
         let peer_ids = state.sources.iter().map(|held| {
             let mut ids: IdSet = held.ids.iter().copied().collect();
             if ids.is_empty() {
@@ -44,10 +40,6 @@ impl PeerProgress {
         // `State` messages may arrive every second.
         let lacking =
             peer_ids.iter().filter_map(|(source, ids)| recent.first_offset_not_in(source, ids));
-        let evicted = peer_ids.iter().filter(|_| state.first).filter_map(|(source, ids)| {
-            Some((source.clone(), recent.first_evicted_not_in(source, ids)?))
-        });
-        let evicted = evicted.collect();
         *self = Self {
             next_offset: lacking.min().unwrap_or(recent.end_offset()),
             peer_ids,
@@ -56,19 +48,6 @@ impl PeerProgress {
             sources: state.sources.into_iter().map(|held| held.source).collect(),
             ..Self::default()
         };
-        evicted
-    }
-
-    pub fn catch_up(&mut self) -> &mut Option<CatchUpCursor> {
-        &mut self.catch_up
-    }
-
-    /// Returns the trades that the peer lacks, and marks them as sent.
-    pub fn take_missing(&mut self, trades: Vec<Trade>) -> Vec<Trade> {
-        let lacks = |trade: &Trade| {
-            self.peer_ids.get_mut(&trade.source).is_some_and(|ids| ids.insert(trade.id))
-        };
-        trades.into_iter().filter(lacks).collect()
     }
 
     /// Applies an announcement from the peer, and returns the decoded ids by source.

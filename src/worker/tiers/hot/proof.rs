@@ -2,7 +2,7 @@
 //! their trade ids to the coverage ledger and the feeds.
 
 use super::HotTier;
-use crate::ingest::feed::Fact;
+use crate::ingest::feed::{Fact, Via};
 use crate::ingest::model::{Source, VenueId};
 use crate::ingest::region_updates::Update;
 use crate::ingest::sequence::ResumePoint;
@@ -44,11 +44,21 @@ impl HotTier {
     }
 
     pub(crate) async fn send_venue_fact_to_feed(&self, source: Source, fact: Fact) {
-        self.send_to_feed(source.venue, self.region(), Update::Evidence { source, fact }).await;
+        self.send_to_feed(source.venue, &Via::Log, Update::Evidence { source, fact }).await;
     }
 
     /// Returns each source's feed resume point, according to the event log.
     pub(crate) fn resume_points(&self) -> BTreeMap<Source, ResumePoint> {
         self.log.as_ref().map(EventLog::all_resume_points).unwrap_or_default()
+    }
+
+    /// Returns the last stored trade and the gaps of each source that a feed follows.
+    pub(crate) fn feed_positions(&self) -> BTreeMap<Source, ResumePoint> {
+        let mut positions = self.resume_points();
+        positions.retain(|source, _| {
+            let feed = self.config.feeds.get(&source.venue);
+            feed.is_some_and(|feed| feed.pairs.borrow().contains_key(&source.symbol))
+        });
+        positions
     }
 }

@@ -153,14 +153,6 @@ impl RecentTrades {
         (!evicted.is_empty()).then_some(evicted)
     }
 
-    /// Returns the lowest evicted id that is not in `ids`, but follows their first. After a restart, all earlier ids count
-    /// as evicted, and a search for them would read the whole event log.
-    pub fn first_evicted_not_in(&self, source: &Source, ids: &IdSet) -> Option<u64> {
-        let (evicted, first) = (&self.streams.get(source)?.evicted, ids.first()?);
-        let lacking = evicted.ranges().flat_map(|range| ids.missing_in(range));
-        lacking.map(|it| it.first).find(|id| *id > first)
-    }
-
     pub fn watermark_us(&self, source: &Source) -> u64 {
         self.streams.get(source).map_or(0, |stream| stream.watermark_us)
     }

@@ -1,6 +1,6 @@
 //! Anti-entropy for the hot tier: compares the event logs of each pair of regions, periodically and on demand.
 //!
-//! Missing trades are copied, and conflicting trades are resolved and reported. Live replication relies on the ids that
+//! Missing ids are reported to the ledger, and conflicting trades are resolved. Live replication relies on the ids that
 //! each region believes it has; this comparison reads the logs on disk.
 
 mod conflict;
@@ -136,16 +136,9 @@ impl HotTier {
         begins
     }
 
-    /// Compares event logs with each worker in turn. If a worker supplies missing trades, the workers before it are
-    /// compared again, so that they get those trades too.
+    /// Compares event logs with each worker in turn.
     async fn compare_with_all(&self, others: BTreeSet<(RegionName, u64)>) {
-        let mut repeat_count = 0;
-        for (at, (region, peer_id)) in others.iter().enumerate() {
-            if self.compare(region, *peer_id).await > 0 {
-                repeat_count = at;
-            }
-        }
-        for (region, peer_id) in others.into_iter().take(repeat_count) {
+        for (region, peer_id) in others {
             self.compare(&region, peer_id).await;
         }
         let summary = {
@@ -160,8 +153,7 @@ impl HotTier {
         }
     }
 
-    /// Compares with one worker, and returns the number of trades received.
-    async fn compare(&self, region: &RegionName, peer_id: u64) -> u64 {
+    async fn compare(&self, region: &RegionName, peer_id: u64) {
         let progress = watch::Sender::new(CompareProgress::default());
         let comparison =
             Comparison { region: region.clone(), progress: progress.subscribe(), error: None };
@@ -181,7 +173,6 @@ impl HotTier {
         if let Some(this) = lock(&self.comparisons.last_run).comparisons.last_mut() {
             this.error = result.err().map(|error| error.to_string());
         }
-        progress.borrow().received
     }
 
     /// Returns the id range to compare for each source that `region` may see. Each range starts after the event log's

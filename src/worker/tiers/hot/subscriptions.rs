@@ -119,10 +119,14 @@ impl HotTier {
             let mut pairs = FollowedPairs::new();
             for source in streamed.iter().chain(stand_in).filter(|it| it.venue == *venue) {
                 let mut pair = before.get(&source.symbol).cloned().unwrap_or_else(|| {
-                    let resume = match stand_in.contains(source) {
-                        true => self.last_trade_of_any_region(source),
-                        false => stored.remove(source),
-                    };
+                    let mut resume = stored.remove(source);
+                    if stand_in.contains(source) {
+                        let missing = resume.map(|it| it.missing).unwrap_or_default();
+                        resume = self.ledger.last_trade(source).map(|(id, at_us)| ResumePoint {
+                            last: TradeIdAndTime { id, at_us },
+                            missing,
+                        });
+                    }
                     FollowedPair { resume, since_us: 0 }
                 });
                 let added = sets.iter().filter(|it| it.current.contains(source));
@@ -133,11 +137,6 @@ impl HotTier {
             }
             feed.follow(pairs);
         }
-    }
-
-    fn last_trade_of_any_region(&self, source: &Source) -> Option<ResumePoint> {
-        let (id, at_us) = self.ledger.last_trade(source)?;
-        Some(ResumePoint { last: TradeIdAndTime { id, at_us }, missing: Vec::new() })
     }
 
     /// Returns the sources of the regions whose hot scope is held here, except those that a reachable region follows.

@@ -109,14 +109,14 @@ fn site(clock: &Arc<TokioClock>, region: &str, home: Option<&str>, log: Option<&
         (Arc::<Mutex<Vec<u64>>>::default(), Arc::<Mutex<u64>>::default());
     let (stored, ids, complete) = (hot.clone(), pushed_ids.clone(), complete_us.clone());
     tokio::spawn(async move {
-        while let Some(RegionUpdate { region, update }) = updates_rx.recv().await {
+        while let Some(RegionUpdate { via, update }) = updates_rx.recv().await {
             match update {
-                Update::Trades(trades) | Update::Repaired(trades) => {
+                Update::Trades(trades) | Update::Corrected(trades) => {
                     ids.lock().unwrap().extend(trades.iter().map(|trade| trade.id));
-                    let via = |trade| FeedEvent::Trade(trade, Via::Region(region.clone()));
-                    stored.on_stored(&trades.into_iter().map(via).collect::<Vec<_>>());
+                    let event = |trade| FeedEvent::Trade(trade, via.clone());
+                    stored.on_stored(&trades.into_iter().map(event).collect::<Vec<_>>());
                 }
-                Update::Evidence { .. } => {}
+                Update::Evidence { .. } | Update::Settled { .. } => {}
                 Update::Complete { at_us, .. } => *complete.lock().unwrap() = at_us,
             }
         }
@@ -388,7 +388,7 @@ async fn unreadable_event_log_fails_a_read_of_evicted_trades() {
 #[tokio::test]
 async fn evicted_trades_are_read_from_the_event_log() {
     let clock = new_clock();
-    let (all, some) = (log_of(600).await, log_of(100).await);
+    let all = log_of(600).await;
     let east = site(&clock, "us-east-1", None, Some(&all));
     assert!(east.view().count < 200, "{} in memory", east.view().count);
     let ids = async |after, limit| {
@@ -399,34 +399,6 @@ async fn evicted_trades_are_read_from_the_event_log() {
     assert!(ids(0, 0).await.is_empty());
     assert_eq!(ids(99, 600).await, (100..=600).collect::<Vec<_>>());
     assert_eq!(ids(598, 5).await, [599, 600]);
-
-    // A region that is far behind catches up from its peer's event log.
-    let west = site(&clock, "us-west-2", None, Some(&some));
-    for site in [&east, &west] {
-        site.set_feed_live(true);
-    }
-    link_sites(&east, &west);
-    let caught_up = async {
-        while west.view().last_id != Some(600) || !west.view().missing.is_empty() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), caught_up).await.unwrap();
-    let mut pushed_ids = west.pushed_ids.lock().unwrap().clone();
-    pushed_ids.sort_unstable();
-    assert_eq!(pushed_ids, (101..=600).collect::<Vec<_>>());
-}
-
-#[tokio::test]
-async fn restarted_worker_searches_its_log_only_for_trades_that_a_peer_expects() {
-    let east = site(&new_clock(), "us-east-1", None, Some(&log_of(600).await));
-    let searched_from = |first, last| {
-        let sources = vec![SourceState { source: source(), ids: vec![IdRange { first, last }] }];
-        let state = LinkState { after_ms: 200, first: true, sources };
-        super::peer::PeerProgress::default().reset(state, &east.hot.recent())
-    };
-    assert_eq!(searched_from(50, 600), []);
-    assert_eq!(searched_from(50, 100), [(source(), 101)]);
 }
 
 #[test]
@@ -435,7 +407,7 @@ fn messages_round_trip_and_malformed_ones_are_rejected() {
     use crate::storage::codec::{decode, encode};
     let ids = vec![IdRange { first: 0, last: 70_000_000 }];
     let sources = vec![SourceState { source: source(), ids }];
-    let state = LinkState { after_ms: 110, first: true, sources };
+    let state = LinkState { after_ms: 110, sources };
     for message in [
         LinkMessage::State(state),
         LinkMessage::Have(vec![0, 7, 5]),

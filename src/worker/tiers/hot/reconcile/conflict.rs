@@ -83,7 +83,7 @@ impl HotTier {
         let other = if is_same_trade(&kept, &other) { own } else { other };
         let found_at = self.config.session.cluster_time();
         self.ledger.add_conflict(conflict::Conflict { kept, other, decided_by, found_at });
-        self.conflict_found.notify_one();
+        self.difference_found.notify_one();
         Resolution { winner, conflict }
     }
 }

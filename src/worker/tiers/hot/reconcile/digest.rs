@@ -36,6 +36,14 @@ impl TradeDigest {
         *sum = sum.wrapping_sub(hash(before)).wrapping_add(hash(now));
     }
 
+    /// Takes a trade out of the checksums, if it is in them.
+    pub fn remove(&mut self, trade: &Trade) {
+        if self.ids.remove(trade.id) {
+            let sum = self.sums.entry(trade.id / IDS_PER_BLOCK).or_default();
+            *sum = sum.wrapping_sub(hash(trade));
+        }
+    }
+
     pub fn duplicates(&self) -> &IdSet {
         &self.duplicates
     }

@@ -1,16 +1,17 @@
 //! The protocol by which two regions compare their event logs.
 //!
-//! Both ends first exchange their id ranges and missing trades. The initiator then locates the trades that differ and
-//! resolves each conflict.
+//! Both ends first exchange their ids, and report those that they lack to their ledgers. The initiator then locates the
+//! trades that differ and resolves each conflict.
 
 use super::conflict::{ConflictDescription, Resolution, is_same_trade};
 use super::digest::{TradeDigest, split_range};
-use crate::ingest::ids::IdSet;
+use crate::ingest::feed::Via;
+use crate::ingest::ids::{IdSet, SourceIds};
 use crate::ingest::model::{IdRange, Source, Trade, VenueId};
 use crate::ingest::region_updates::Update;
 use crate::storage::codec::{CodecError, decode, encode};
-use crate::tiers::hot::HotTier;
 use crate::tiers::hot::catch_up::CatchUpCursor;
+use crate::tiers::hot::{HotTier, POLL_INTERVAL};
 use bytes::Bytes;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::net::Duplex;
@@ -61,7 +62,7 @@ pub enum CompareError {
     UnexpectedMessage,
     #[error("the event log here cannot be read")]
     Disk,
-    #[error("the received trades are not stored yet")]
+    #[error("the missing or corrected trades are not stored yet")]
     NotStored,
 }
 
@@ -106,9 +107,10 @@ impl<'a> CompareSession<'a> {
     pub async fn run(mut self, is_initiator: bool) -> Result<(), CompareError> {
         self.agree_on_ranges().await?;
         self.read_log().await?;
-        self.exchange_missing().await?;
+        let missing = self.report_missing().await?;
         if is_initiator {
-            self.resolve_as_initiator().await
+            self.resolve_as_initiator().await?;
+            self.hot.wait_for_repair(&missing).await
         } else {
             self.resolve_as_responder().await
         }
@@ -164,8 +166,8 @@ impl<'a> CompareSession<'a> {
         Ok(())
     }
 
-    /// Exchanges the trades that only one side has.
-    async fn exchange_missing(&mut self) -> Result<(), CompareError> {
+    /// Reports and returns the ids that only the other side has. Leaves in the checksums what both sides have.
+    async fn report_missing(&mut self) -> Result<SourceIds, CompareError> {
         let found = self.digests.iter().map(|digest| digest.ids().ranges().collect());
         self.outbound.send(&CompareMessage::Found(found.collect())).await?;
         let CompareMessage::Found(theirs) = self.inbound.receive().await? else {
@@ -176,43 +178,27 @@ impl<'a> CompareSession<'a> {
         }
         let theirs: Vec<IdSet> = theirs.into_iter().map(IdSet::from).collect();
         let pairs = || self.digests.iter().map(TradeDigest::ids).zip(&theirs);
-        let to_send = pairs().map(|(own, theirs)| own.without(theirs)).collect();
-        let lacks: Vec<IdSet> = pairs().map(|(own, theirs)| theirs.without(own)).collect();
-        let stored_again: Vec<IdSet> =
-            self.digests.iter().map(|digest| digest.duplicates().clone()).collect();
-        let Self { hot, region, progress, outbound, inbound, compared_ranges, digests, duplicates } =
-            self;
-        let sending = async {
-            let mut log = LogScan::of(hot, compared_ranges, to_send);
-            while let Some(trades) = log.next().await? {
-                let counts =
-                    |(index, trade): (usize, Trade)| match stored_again[index].contains(trade.id) {
-                        true => duplicates.remove(&(index, trade.id)),
-                        false => Some(trade),
-                    };
-                let trades: Vec<Trade> = trades.into_iter().filter_map(counts).collect();
-                progress.send_modify(|progress| progress.sent += trades.len() as u64);
-                outbound.send_trades(trades).await?;
+        let only_here: Vec<IdSet> = pairs().map(|(own, theirs)| own.without(theirs)).collect();
+        let sources = self.compared_ranges.iter().map(|(source, _)| source.clone());
+        let mut missing: SourceIds =
+            sources.zip(pairs().map(|(own, theirs)| theirs.without(own))).collect();
+        missing.retain(|_, ids| !ids.is_empty());
+        self.progress.send_modify(|progress| {
+            progress.received = missing.values().map(IdSet::count).sum();
+            progress.sent = only_here.iter().map(IdSet::count).sum();
+        });
+        if !missing.is_empty() {
+            self.hot.ledger.mark_not_received(&missing);
+            self.hot.difference_found.notify_one();
+        }
+        let mut log = LogScan::of(self.hot, &self.compared_ranges, only_here);
+        while let Some(trades) = log.next().await? {
+            for (index, trade) in trades {
+                let last_version = self.duplicates.get(&(index, trade.id));
+                self.digests[index].remove(last_version.unwrap_or(&trade));
             }
-            outbound.send(&CompareMessage::End).await
-        };
-        let receiving = async {
-            while let Some(mut trades) = inbound.receive_trades().await? {
-                trades.retain(|trade| {
-                    let index =
-                        compared_ranges.iter().position(|(source, _)| *source == trade.source);
-                    let index = index.filter(|index| lacks[*index].contains(trade.id));
-                    index.is_some_and(|index| {
-                        digests[index].add(trade);
-                        true
-                    })
-                });
-                progress.send_modify(|progress| progress.received += trades.len() as u64);
-                hot.repair(region, trades).await?;
-            }
-            Ok(())
-        };
-        tokio::try_join!(sending, receiving).map(|_| ())
+        }
+        Ok(missing)
     }
 
     /// As the initiator, locates the trades that differ and resolves each conflict.
@@ -253,7 +239,7 @@ impl<'a> CompareSession<'a> {
             ours.extend(winner.clone().filter(|winner| winner != own));
             for_them.extend(winner.filter(|winner| *winner != other));
         }
-        self.hot.repair(self.region, ours).await?;
+        self.hot.correct(self.region, ours).await?;
         self.outbound.send_all_trades(for_them).await
     }
 
@@ -286,7 +272,7 @@ impl<'a> CompareSession<'a> {
         self.outbound.send_all_trades(differ).await?;
         let settled = self.inbound.receive_all_trades().await?;
         let known = settled.into_iter().filter(|(key, _)| own.contains_key(key));
-        self.hot.repair(self.region, known.map(|(_, trade)| trade).collect()).await
+        self.hot.correct(self.region, known.map(|(_, trade)| trade).collect()).await
     }
 
     /// Reads the wanted trades from the event log, keeping the last version of each id.
@@ -319,16 +305,11 @@ impl Outbound<'_> {
         Ok(count)
     }
 
-    async fn send_trades(&self, trades: Vec<Trade>) -> Result<(), CompareError> {
+    async fn send_all_trades(&self, trades: Vec<Trade>) -> Result<(), CompareError> {
         for some in trades.chunks(TRADES_PER_MESSAGE_MAX) {
             let bytes = self.send(&CompareMessage::Trades(some.to_vec())).await?;
             tokio::time::sleep(Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND)).await;
         }
-        Ok(())
-    }
-
-    async fn send_all_trades(&self, trades: Vec<Trade>) -> Result<(), CompareError> {
-        self.send_trades(trades).await?;
         self.send(&CompareMessage::End).await.map(drop)
     }
 }
@@ -347,21 +328,17 @@ impl Inbound<'_> {
         decode(&bytes).map_err(CompareError::Unreadable)
     }
 
-    /// Receives the next batch of trades, or `None` at the end of the sequence.
-    async fn receive_trades(&mut self) -> Result<Option<Vec<Trade>>, CompareError> {
-        match self.receive().await? {
-            CompareMessage::Trades(trades) => Ok(Some(trades)),
-            CompareMessage::End => Ok(None),
-            _ => Err(CompareError::UnexpectedMessage),
-        }
-    }
-
     async fn receive_all_trades(&mut self) -> Result<Trades, CompareError> {
         let mut all = Trades::new();
-        while let Some(trades) = self.receive_trades().await? {
-            all.extend(trades.into_iter().map(with_trade_key));
+        loop {
+            match self.receive().await? {
+                CompareMessage::Trades(trades) => {
+                    all.extend(trades.into_iter().map(with_trade_key))
+                }
+                CompareMessage::End => return Ok(all),
+                _ => return Err(CompareError::UnexpectedMessage),
+            }
         }
-        Ok(all)
     }
 }
 
@@ -411,15 +388,32 @@ impl<'a> LogScan<'a> {
 }
 
 impl HotTier {
-    /// Stores trades that the event log lacked or had wrong, and waits until they are on disk.
-    async fn repair(&self, region: &RegionName, trades: Vec<Trade>) -> Result<(), CompareError> {
+    /// Waits until the repair has stored the `missing` trades. Fails if it makes no progress.
+    async fn wait_for_repair(&self, missing: &SourceIds) -> Result<(), CompareError> {
+        let count = |(source, ids): (_, &IdSet)| ids.without(&self.ledger.received(source)).count();
+        let (mut least, mut progress_at) = (u64::MAX, self.now());
+        loop {
+            match missing.iter().map(count).sum() {
+                0 => return Ok(()),
+                left if left < least => (least, progress_at) = (left, self.now()),
+                _ if self.now() - progress_at > STORE_TIMEOUT => {
+                    return Err(CompareError::NotStored);
+                }
+                _ => {}
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Stores trades that the event log had wrong, and waits until they are on disk.
+    async fn correct(&self, region: &RegionName, trades: Vec<Trade>) -> Result<(), CompareError> {
         let mut of_venues: BTreeMap<VenueId, Vec<Trade>> = BTreeMap::new();
         for trade in trades {
             of_venues.entry(trade.source.venue).or_default().push(trade);
         }
         for (venue, trades) in of_venues {
             let last = trades.last().cloned();
-            self.send_to_feed(venue, region, Update::Repaired(trades)).await;
+            self.send_to_feed(venue, &Via::Region(region.clone()), Update::Corrected(trades)).await;
             if !self.wait_until_stored(last.as_ref(), STORE_TIMEOUT).await {
                 return Err(CompareError::NotStored);
             }

@@ -115,12 +115,27 @@ async fn three_regions(
         let hot = HotTier::open(config, &log).unwrap();
         let (stored, to) = (hot.clone(), log.clone());
         tokio::spawn(async move {
-            while let Some(RegionUpdate { region, update }) = updates_rx.recv().await {
-                let Update::Repaired(trades) = update else { panic!("only repairs are expected") };
-                let via = |trade| FeedEvent::Trade(trade, Via::Region(region.clone()));
-                let events: Vec<_> = trades.into_iter().map(via).collect();
+            while let Some(RegionUpdate { via, update }) = updates_rx.recv().await {
+                let Update::Corrected(trades) = update else {
+                    panic!("only corrections are expected")
+                };
+                let event = |trade| FeedEvent::Trade(trade, via.clone());
+                let events: Vec<_> = trades.into_iter().map(event).collect();
                 to.append(&events).await.unwrap();
                 stored.on_stored(&events);
+            }
+        });
+        // Stands in for the repair, which fetches what the ledger lacks.
+        let (repaired, to) = (hot.clone(), log.clone());
+        tokio::spawn(async move {
+            loop {
+                repaired.difference_found().await;
+                let missing = Vec::from(repaired.ledger().missing(&source()));
+                let ids = missing.into_iter().flat_map(|it| it.first..=it.last);
+                let events: Vec<_> =
+                    ids.map(|id| FeedEvent::Trade(trade(id), Via::History)).collect();
+                to.append(&events).await.unwrap();
+                repaired.on_stored(&events);
             }
         });
         sites.push(Site { hot, log, results });
@@ -156,7 +171,7 @@ impl Site {
 }
 
 #[tokio::test(start_paused = true)]
-async fn comparison_fills_all_gaps_and_a_repeat_sends_nothing() {
+async fn comparison_reports_all_gaps_and_sends_no_trade() {
     assert_regions_converge::<6_000>().await;
 }
 
@@ -181,9 +196,9 @@ async fn assert_regions_converge<const COUNT: u64>() {
     }
     let lost: u64 =
         (0..3).flat_map(|at| (1..=COUNT).filter(move |id| has(at, *id).is_none())).count() as u64;
-    assert_eq!((found.received + found.sent, found.conflicts), (lost, 0), "{found}");
-    // A trade takes at most 60 bytes on the wire.
-    assert!(found.bytes <= lost * 60 + 10_000, "{found}");
+    // The trade that the first two regions lack is repaired there without being counted.
+    assert_eq!((found.received + found.sent, found.conflicts), (lost - 2, 0), "{found}");
+    assert!(found.bytes < 2_000, "{found}");
     let again = sites[1].compare().await;
     assert_eq!((again.received, again.sent, again.conflicts), (0, 0, 0), "{again}");
     assert_eq!(again.compared, COUNT);
