@@ -19,6 +19,7 @@ mod links;
 mod load;
 mod report;
 mod validation;
+mod warm_store;
 
 use clap::{Parser, Subcommand};
 use cryptorun_platform::tls::error_chain;
@@ -56,6 +57,8 @@ enum Verb {
     Validation(validation::Options),
     /// Measure the CPU time, memory, disk writes and traffic of a region in a calm market.
     Costs(costs::Options),
+    /// Measure the size at which a warm store stops growing.
+    WarmStore(warm_store::Options),
     /// Measure the delay accuracy of the lab's simulated links.
     Links,
 }
@@ -114,6 +117,7 @@ async fn main() -> ExitCode {
         Verb::Copying(options) => copying::run(options).await,
         Verb::Validation(options) => validation::run(options).await,
         Verb::Costs(options) => costs::run(options).await,
+        Verb::WarmStore(options) => warm_store::run(options),
         Verb::Links => links::run().await,
     };
     match measured {
