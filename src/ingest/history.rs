@@ -102,9 +102,9 @@ impl ListedTrades {
             (page.trades.first().map(|it| it.id), page.trades.last().map(|it| it.id));
         let listed = match (paging, first.zip(last)) {
             // When paging backwards, a full page says nothing about ids below its first trade. A shorter page has
-            // reached the start of the venue's history, and is handled below.
+            // reached the start of the venue's history, and is handled below. The lowest rows may be unreadable.
             (Paging::Backwards(_), Some((first, last))) if page.next.is_some() => {
-                IdSet::span(first, last)
+                IdSet::span(first.saturating_sub(page.unreadable_rows as u64), last)
             }
             (_, Some((_, last))) => IdSet::span(0, last),
             (_, None) if page.extends_beyond(ids, paging) => IdSet::span(0, ids.last),

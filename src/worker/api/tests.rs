@@ -247,14 +247,13 @@ async fn resumed_stream_replays_from_the_log_and_reports_gaps() {
     let resumed =
         send(&api, user("ana"), Method::GET, "/v1/hot/stream?symbol=BTC/USD&after=0").await;
     let mut body = resumed.into_body().into_data_stream();
-    let mut events = Vec::new();
-    while let Some(Ok(event)) = futures_util::StreamExt::next(&mut body).await {
-        let event = String::from_utf8_lossy(&event).into_owned();
-        if event.contains("event: quote") {
-            break;
-        }
-        events.push(event.lines().take(2).collect::<Vec<_>>().join(" "));
+    let mut text = String::new();
+    while !text.contains("event: quote") {
+        let piece = futures_util::StreamExt::next(&mut body).await.unwrap().unwrap();
+        text += &String::from_utf8_lossy(&piece);
     }
+    let events = text.split("\n\n").take_while(|event| !event.contains("event: quote"));
+    let events = Vec::from_iter(events.map(|it| it.lines().take(2).collect::<Vec<_>>().join(" ")));
     let gap = r#"event: gap data: {"first":3,"last":3}"#;
     assert_eq!(events, ["event: trade id: 1", "event: trade id: 2", gap, "event: trade id: 4"]);
 }

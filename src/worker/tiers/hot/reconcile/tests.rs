@@ -130,7 +130,10 @@ async fn three_regions(
         tokio::spawn(async move {
             loop {
                 repaired.difference_found().await;
-                let missing = Vec::from(repaired.ledger().missing(&source()));
+                let missing = repaired
+                    .ledger()
+                    .received(&source())
+                    .missing_in(IdRange { first: 1, last: count });
                 let ids = missing.into_iter().flat_map(|it| it.first..=it.last);
                 let events: Vec<_> =
                     ids.map(|id| FeedEvent::Trade(trade(id), Via::History)).collect();
