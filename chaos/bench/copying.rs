@@ -12,6 +12,7 @@ use cryptorun_core::controller::directive::{Directive, DirectivePeer, Want};
 use cryptorun_core::model::config::CLUSTER_VERSION;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::model::session::WorkerAddresses;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::Platform;
@@ -211,8 +212,8 @@ impl Region {
                 hash: Hash::of(&bytes),
                 bytes: size as u64,
                 rows: 1,
-                first_us: 1,
-                last_us: 1,
+                first_us: Micros(1),
+                last_us: Micros(1),
                 ..DataFile::default()
             };
             written.push((TRADES.to_owned(), file.clone(), bytes.into()));

@@ -4,6 +4,7 @@ use crate::host::load_average;
 use crate::report::{PerfThreshold, check_thresholds};
 use crate::{BenchError, ResultExt};
 use clap::Args;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::types::token::Token;
@@ -90,7 +91,16 @@ impl Market {
             let symbol = format!("P{number}/USD").parse().context("a symbol")?;
             let (source, taker) = (Source { venue: VenueId::Kraken, symbol }, Side::Buy);
             let (id, price, price_scale, qty_scale) = (50_000_000, 10_000_000, 2, 8);
-            Ok(Trade { source, id, price, qty: 1, price_scale, qty_scale, taker, at_us: 0 })
+            Ok(Trade {
+                source,
+                id,
+                price,
+                qty: 1,
+                price_scale,
+                qty_scale,
+                taker,
+                at_us: Micros::ZERO,
+            })
         };
         Ok(Self {
             last_trades: (0..pairs).map(first_trade).collect::<Result<_, BenchError>>()?,
@@ -108,14 +118,14 @@ impl Market {
             let count = 1 + random.below(8);
             for number in 0..count {
                 trade.id += 1;
-                trade.at_us = (opened_at.0 + number * RECORD_MS / count) * 1000;
+                trade.at_us = Micros((opened_at.0 + number * RECORD_MS / count) * 1000);
                 trade.price += random.below(2_001).cast_signed() - 1_000;
                 trade.qty = 1 + random.below(100_000_000).cast_signed();
                 trade.taker = if random.below(2) == 0 { Side::Buy } else { Side::Sell };
                 candles.apply(trade).context("a trade")?;
             }
-            let proven_to = WallTime(trade.at_us / 1000);
-            candles.advance_watermark(&trade.source, now.0 * 1000);
+            let proven_to = trade.at_us.wall();
+            candles.advance_watermark(&trade.source, now.micros());
             candles.set_proof(&trade.source, IdSet::new(), proven_to);
             let proof = SourceProof {
                 last_id: Some(trade.id),

@@ -4,6 +4,7 @@
 
 use crate::clock::START_WALL_MS;
 use crate::world::World;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_worker::ingest::ids::IdSet;
 use cryptorun_worker::ingest::model::{Side, Source, Trade, VenueId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -81,9 +82,9 @@ pub(crate) fn trade(source: &Source, id: u64) -> Trade {
         price_scale: PRICE_SCALE,
         qty_scale: QTY_SCALE,
         taker: if noise.is_multiple_of(3) { Side::Sell } else { Side::Buy },
-        at_us: first_interval_us(source)
-            + id.saturating_sub(1) * period_us
-            + noise % (period_us / 2),
+        at_us: Micros(
+            first_interval_us(source) + id.saturating_sub(1) * period_us + noise % (period_us / 2),
+        ),
     }
 }
 
@@ -95,7 +96,7 @@ pub(crate) fn trades(source: &Source, ids: &IdSet) -> Vec<Trade> {
 pub(crate) fn last_id(source: &Source, at_us: u64) -> u64 {
     let Some(elapsed_us) = at_us.checked_sub(first_interval_us(source)) else { return 0 };
     let id = 1 + elapsed_us / mean_trade_interval_us(source);
-    id - u64::from(trade(source, id).at_us > at_us)
+    id - u64::from(trade(source, id).at_us > Micros(at_us))
 }
 
 /// Returns the ids of the trades within `times_us`, including future ones.

@@ -13,6 +13,7 @@ use crate::world::World;
 use bytes::Bytes;
 use cryptorun_archive::delta::version::{DataFile, Version};
 use cryptorun_archive::tables::{candles, trades};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Hash;
 use cryptorun_platform::disk::Disk;
 use cryptorun_platform::segments::LogOffset;
@@ -91,7 +92,8 @@ impl Reader {
     pub async fn candle_trades(&self) -> Result<TradeIdsBySource, Violation> {
         let (mut counted, candles) = (TradeIdsBySource::new(), &self.worker.candles);
         for source in market::sources() {
-            let latest = candles.latest(&source, 0..u64::MAX, usize::from(u16::MAX)).await;
+            let latest =
+                candles.latest(&source, Micros::ZERO..Micros::MAX, usize::from(u16::MAX)).await;
             let rows = latest.map_err(|error| format!("cannot read candles: {error}"))?.rows;
             for row in &rows {
                 let holes: IdSet = row.holes.iter().copied().collect();
@@ -102,7 +104,7 @@ impl Reader {
                     quote_volume: row.quote_volume,
                     trades: row.trades,
                 };
-                let in_minute = ids.within(&trade_ids_in_minute(&source, row.open_us));
+                let in_minute = ids.within(&trade_ids_in_minute(&source, row.open_us.0));
                 if in_minute != ids
                     || stored != CandleAggregates::of(&market::trades(&source, &ids))
                 {
@@ -220,7 +222,7 @@ impl Tables {
             FileRows::Candles(rows) => {
                 for row in rows {
                     let newest =
-                        self.candles.entry((source_of(&row.symbol), row.open_us)).or_default();
+                        self.candles.entry((source_of(&row.symbol), row.open_us.0)).or_default();
                     *newest = (*newest).max((row.revision, row.trades.unwrap_or(0)));
                 }
             }
@@ -285,7 +287,7 @@ fn verified_candles(world: &World, file: Bytes) -> Result<FileRows, Violation> {
         let source = source_of(&row.symbol);
         let issued = CandleAggregates::of(&market::trades(
             &source,
-            &trade_ids_in_minute(&source, row.open_us),
+            &trade_ids_in_minute(&source, row.open_us.0),
         ));
         let stored = CandleAggregates {
             prices: [row.open, row.high, row.low, row.close],

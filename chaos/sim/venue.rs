@@ -7,6 +7,7 @@
 use crate::market::{self, PRICE_SCALE, QTY_SCALE};
 use crate::world::World;
 use async_trait::async_trait;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::{BootTime, Clock};
 use cryptorun_platform::dial::UrlError;
@@ -84,11 +85,11 @@ impl TradeHistory for SimVenue {
     async fn trades(
         &self,
         source: &Source,
-        from: u64,
-        to: u64,
+        from: Micros,
+        to: Micros,
     ) -> Result<Vec<Trade>, HistoryError> {
         sleep(HISTORY_DELAY).await;
-        let to = to.min(market::now_us(&self.world) + 1);
+        let (from, to) = (from.0, to.0.min(market::now_us(&self.world) + 1));
         let ids = self.listed_ids(source)?.within(&market::ids_within(source, from..to));
         Ok(market::trades(source, &ids))
     }
@@ -97,7 +98,7 @@ impl TradeHistory for SimVenue {
         &self,
         source: &Source,
         ids: IdRange,
-        times_us: RangeInclusive<u64>,
+        times_us: RangeInclusive<Micros>,
     ) -> Result<ListedTrades, HistoryError> {
         sleep(HISTORY_DELAY).await;
         let listed = self.listed_for_repair(source)?;
@@ -220,7 +221,7 @@ impl Connection {
             let mut requests = Vec::new();
             stream.review_gaps(now, self.adapter.as_ref(), &mut requests);
             if let Some((priority, _)) =
-                stream.confirmation_due(now, ConfirmationTiming::at(now_us))
+                stream.confirmation_due(now, ConfirmationTiming::at(Micros(now_us)))
             {
                 stream.request_latest_trades(priority, self.adapter.as_ref(), &mut requests);
                 match self.venue.listed_for_repair(&stream.source) {
@@ -228,12 +229,19 @@ impl Connection {
                         let latest = ids.last().map(|id| IdSet::span(id, id)).unwrap_or_default();
                         let trades = market::trades(&stream.source, &latest);
                         let page = TradePage { trades, next: None, unreadable_rows: 0 };
-                        stream.on_latest_trades(now, page, now_us - LIST_LAG_US, true, None, out);
+                        stream.on_latest_trades(
+                            now,
+                            page,
+                            Micros(now_us) - LIST_LAG_US,
+                            true,
+                            None,
+                            out,
+                        );
                     }
                     Err(_) => stream.confirmation_failed(now),
                 }
             }
-            stream.advance_watermark(now, now_us, 0, out);
+            stream.advance_watermark(now, Micros(now_us), Micros::ZERO, out);
         }
     }
 

@@ -14,6 +14,7 @@ use crate::interval::Interval;
 use crate::tables::candles::TableCandle;
 use crate::tables::trades::TradeValues;
 use crate::tables::trades::synthetic_ids::is_synthetic_id;
+use cryptorun_core::types::market_time::Micros;
 use std::ops::Range;
 
 /// The relative differences that programs cause by keeping numbers in single precision, or with few digits.
@@ -35,7 +36,7 @@ pub struct FileSeries {
 
 /// An interval whose trades are known. It has no candle if it had none.
 pub struct KnownInterval {
-    pub times: Range<u64>,
+    pub times: Range<Micros>,
     pub candle: Option<ComparedValues>,
 }
 
@@ -59,7 +60,7 @@ pub enum Agreement {
 }
 
 struct Part {
-    open_us: u64,
+    open_us: Micros,
     totals: ComparedValues,
     /// The number of gaps in the file up to the start of this part, and up to its end.
     gaps: (u64, u64),
@@ -121,17 +122,17 @@ impl FileSeries {
         }
     }
 
-    fn indexes(&self, times: &Range<u64>) -> Range<usize> {
+    fn indexes(&self, times: &Range<Micros>) -> Range<usize> {
         let before = |at_us| self.parts.partition_point(|it| it.open_us < at_us);
         before(times.start)..before(times.end)
     }
 
-    fn sum(&self, times: &Range<u64>) -> Option<ComparedValues> {
+    fn sum(&self, times: &Range<Micros>) -> Option<ComparedValues> {
         self.parts[self.indexes(times)].iter().map(|it| it.totals).reduce(ComparedValues::then)
     }
 
     /// Returns whether the file has a candle for every part of `times`, or consecutive ids across them.
-    fn claims_all(&self, times: &Range<u64>) -> bool {
+    fn claims_all(&self, times: &Range<Micros>) -> bool {
         let within = self.indexes(times);
         if self.first_id.is_none() {
             return within.len() as u64 * self.interval.micros() == times.end - times.start;

@@ -1,6 +1,7 @@
 //! Users' decisions about price breaks, which table versions store.
 
 use crate::interval::Interval;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
 use serde::{Deserialize, Serialize};
 
@@ -42,7 +43,7 @@ impl BreakDecision {
     }
 
     /// Returns whether the decision is about a break at `at_us`. Finer candles may move a break within its hour.
-    pub fn is_about(&self, at_us: u64) -> bool {
-        Interval::Hour.floor(self.time.0.saturating_mul(1_000)) == Interval::Hour.floor(at_us)
+    pub fn is_about(&self, at_us: Micros) -> bool {
+        Interval::Hour.floor(self.time.micros()) == Interval::Hour.floor(at_us)
     }
 }

@@ -6,6 +6,7 @@
 use crate::break_decisions::BreakVerdict;
 use crate::interval::Interval;
 use crate::series::IntervalCandle;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::{DataVerdict, is_large_step};
 use cryptorun_core::types::time::WallTime;
 use serde::{Deserialize, Serialize};
@@ -13,7 +14,7 @@ use std::ops::Range;
 
 /// A pause is taken for a halt if it lasts this long, and is this many times as long as every pause between the
 /// candles before it.
-const HALT_MIN_US: u64 = 10 * 60_000_000;
+const HALT_MIN_US: Micros = Micros::mins(10);
 const HALT_FACTOR: u64 = 4;
 /// The least and the most candles that show a pair's usual pauses.
 const USUAL_CANDLES: Range<usize> = 6..24;
@@ -38,7 +39,7 @@ pub enum BreakCause {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Interruption {
     pub cause: BreakCause,
-    pub times_us: Range<u64>,
+    pub times_us: Range<Micros>,
 }
 
 /// `GET /v1/data/breaks`: a price break, and the decision about it.
@@ -63,7 +64,7 @@ pub struct PriceBreak {
 pub struct FoundBreak {
     pub cause: BreakCause,
     /// The first candle with a new price.
-    pub times_us: Range<u64>,
+    pub times_us: Range<Micros>,
     pub prices: [i128; 2],
 }
 
@@ -71,14 +72,14 @@ pub struct FoundBreak {
 pub struct BreakEvidence<'a> {
     pub interruptions: &'a [Interruption],
     /// The time from which the source was recorded live.
-    pub live_from_us: u64,
+    pub live_from_us: Micros,
     /// As in [`crate::factors::FactorInput`].
-    pub gap_verdict: &'a dyn Fn(Interval, Range<u64>, bool) -> DataVerdict,
+    pub gap_verdict: &'a dyn Fn(Interval, Range<Micros>, bool) -> DataVerdict,
 }
 
 impl Interruption {
-    pub fn at(cause: BreakCause, at_us: u64) -> Self {
-        Self { cause, times_us: at_us..at_us.saturating_add(1) }
+    pub fn at(cause: BreakCause, at_us: Micros) -> Self {
+        Self { cause, times_us: at_us..at_us.saturating_add(Micros(1)) }
     }
 }
 
@@ -134,17 +135,18 @@ impl BreakEvidence<'_> {
         Some(FoundBreak { cause, times_us, prices })
     }
 
-    fn interruption_within(&self, times: Range<u64>) -> Option<BreakCause> {
+    fn interruption_within(&self, times: Range<Micros>) -> Option<BreakCause> {
         let overlaps =
             |it: &&Interruption| it.times_us.start < times.end && times.start < it.times_us.end;
         self.interruptions.iter().filter(overlaps).map(|it| it.cause).min()
     }
 }
 
-fn is_unusual(pause: &Range<u64>, earlier: &[IntervalCandle]) -> bool {
+fn is_unusual(pause: &Range<Micros>, earlier: &[IntervalCandle]) -> bool {
     let usual = &earlier[earlier.len().saturating_sub(USUAL_CANDLES.end)..];
     let pauses =
         usual.windows(2).map(|two| two[1].candle.open_us.saturating_sub(two[0].times_us().end));
     usual.len() >= USUAL_CANDLES.start
-        && pause.end - pause.start > pauses.max().unwrap_or(0).saturating_mul(HALT_FACTOR)
+        && pause.end - pause.start
+            > pauses.max().unwrap_or(Micros::ZERO).saturating_mul(HALT_FACTOR)
 }

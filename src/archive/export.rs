@@ -15,6 +15,7 @@ pub use compression::Compression;
 pub use encoder::Encoder;
 pub use rows::CoverageRow;
 
+use cryptorun_core::types::market_time::Micros;
 use serde::Deserialize;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -68,9 +69,9 @@ impl ExportFormat {
 #[derive(Clone, Copy, Debug)]
 pub enum ExportCell<'a> {
     Text(&'a str),
-    Time(u64),
+    Time(Micros),
     Decimal(i128),
-    OptionalTime(Option<u64>),
+    OptionalTime(Option<Micros>),
     OptionalDecimal(Option<i128>),
     OptionalBoolean(Option<bool>),
     Integer(Option<u64>),

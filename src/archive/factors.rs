@@ -7,8 +7,8 @@ use crate::interval::Interval;
 use crate::responses::{FactorQualities, FactorRow};
 use crate::series::IntervalCandle;
 use crate::tables::candles::CandleOrigin;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::{DataVerdict, UnprovenReason};
-use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -29,7 +29,7 @@ const FILE_PRICE_MARGIN: f64 = 1e-4;
 /// The candles of one source that its factors are computed from.
 pub struct FactorInput<'a> {
     /// The end of the last closed minute.
-    pub as_of_us: u64,
+    pub as_of_us: Micros,
     /// The closed hourly candles of the last [`WINDOW_HOURS`] hours, oldest first.
     pub hours: &'a [IntervalCandle],
     /// The last hourly candle before those in `hours`. It is given only if `hours` has no candle old enough to supply
@@ -39,7 +39,7 @@ pub struct FactorInput<'a> {
     pub nearby: [NearbyCandles<'a>; 6],
     /// Returns whether a time span without candles of an interval is known to have had no trades. The `bool` argument
     /// says whether trade ids link the span to a complete candle next to it.
-    pub gap_verdict: &'a dyn Fn(Interval, Range<u64>, bool) -> DataVerdict,
+    pub gap_verdict: &'a dyn Fn(Interval, Range<Micros>, bool) -> DataVerdict,
     pub breaks: LastBreaks,
 }
 
@@ -47,9 +47,9 @@ pub struct FactorInput<'a> {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LastBreaks {
     /// Earlier prices do not exist for the factors.
-    pub confirmed_us: u64,
+    pub confirmed_us: Micros,
     /// Factors that need earlier prices are null.
-    pub undecided_us: u64,
+    pub undecided_us: Micros,
 }
 
 /// Sorted candles of one interval, in which the last price before some time is looked up.
@@ -69,10 +69,10 @@ struct Reference<'a> {
 }
 
 /// Returns the times at which prices are compared: `as_of_us`, then the start of each period in [`RETURN_HOURS`].
-pub fn reference_times(as_of_us: u64) -> impl Iterator<Item = u64> {
+pub fn reference_times(as_of_us: Micros) -> impl Iterator<Item = Micros> {
     [0].into_iter()
         .chain(RETURN_HOURS)
-        .map(move |hours| as_of_us.saturating_sub(hours * Interval::Hour.micros()))
+        .map(move |hours| as_of_us.saturating_sub(hours * Micros::HOUR))
 }
 
 /// An hourly candle in floating point. An hour without trades repeats the previous close.
@@ -124,14 +124,14 @@ pub fn compute(input: &FactorInput<'_>) -> Option<FactorRow> {
     let mut row = FactorRow {
         venue: latest.candle.venue.to_string(),
         symbol: latest.candle.symbol.to_string(),
-        as_of: WallTime(input.as_of_us / 1000),
+        as_of: input.as_of_us.wall(),
         price,
         return_1h: change("return_1h", 1),
         return_4h: change("return_4h", 2),
         return_12h: change("return_12h", 3),
         return_24h: change("return_24h", 4),
         return_7d: change("return_7d", 5),
-        last_trade: Some(WallTime(latest.candle.open_us / 1000)),
+        last_trade: Some(latest.candle.open_us.wall()),
         origin: inputs.map(|it| it.candle.origin).max().unwrap_or_default(),
         ..FactorRow::default()
     };
@@ -213,7 +213,7 @@ impl FactorInput<'_> {
     /// Returns why the window may have had trades before its first candle, which would change RSI and ATR.
     fn doubt_before_first_hour(&self) -> Option<UnprovenReason> {
         let end_us = Interval::Hour.floor(self.as_of_us);
-        let start_us = end_us.saturating_sub(WINDOW_HOURS * Interval::Hour.micros());
+        let start_us = end_us.saturating_sub(WINDOW_HOURS * Micros::HOUR);
         let first_us = self.hours.first().map_or(end_us, |it| it.candle.open_us);
         let lead =
             Some(start_us.max(self.breaks.confirmed_us)..first_us).filter(|it| !it.is_empty())?;
@@ -240,8 +240,8 @@ impl FactorInput<'_> {
     /// Returns the last price before the minute `at_us`, which begins a period of `period_us`.
     fn last_price_before<'a>(
         &'a self,
-        at_us: u64,
-        period_us: u64,
+        at_us: Micros,
+        period_us: Micros,
         NearbyCandles { interval, candles }: NearbyCandles<'a>,
     ) -> Option<Reference<'a>> {
         let split = |all: &'a [IntervalCandle], at_us| {
@@ -284,7 +284,7 @@ impl FactorInput<'_> {
     }
 
     fn bars(&self) -> Vec<Bar> {
-        let (mut bars, length) = (Vec::new(), Interval::Hour.micros());
+        let (mut bars, length) = (Vec::new(), Micros::HOUR);
         let LastBreaks { confirmed_us, undecided_us } = self.breaks;
         let hours =
             &self.hours[self.hours.partition_point(|it| it.candle.open_us < confirmed_us)..];
@@ -378,14 +378,14 @@ mod tests {
     const HOUR: u64 = 3_600_000_000;
     const PROVEN: DataVerdict = DataVerdict::Proven(DataEvidence::TradeIds);
 
-    fn candle(at_us: u64, price: i128, quantity: i128) -> IntervalCandle {
+    fn candle(at_us: Micros, price: i128, quantity: i128) -> IntervalCandle {
         let trade = TableTrade { at_us, price: price * ONE, quantity: quantity * ONE, ..trade(1) };
         let candle = MinuteSum::of(&trade).finish(|_| true);
         IntervalCandle::new(Interval::Minute, candle, true, PROVEN)
     }
 
     fn hour(n: u64, price: i128, quantity: i128) -> IntervalCandle {
-        IntervalCandle { interval: Interval::Hour, ..candle(n * HOUR, price, quantity) }
+        IntervalCandle { interval: Interval::Hour, ..candle(Micros(n * HOUR), price, quantity) }
     }
 
     fn nearby(interval: Interval, candles: &[IntervalCandle]) -> [NearbyCandles<'_>; 6] {
@@ -394,7 +394,7 @@ mod tests {
 
     /// Computes the factors of a source whose spans without candles are proven empty.
     fn with_proven_gaps<'a>(
-        as_of_us: u64,
+        as_of_us: Micros,
         hours: &'a [IntervalCandle],
         nearby: [NearbyCandles<'a>; 6],
     ) -> FactorRow {
@@ -408,11 +408,11 @@ mod tests {
     fn returns_from_longer_candles_are_estimated_or_null() {
         let hours: Vec<_> =
             (0..200).filter(|n| *n != 188).map(|n| hour(n, 100 + i128::from(n), 2)).collect();
-        let latest = [candle(200 * HOUR, 400, 1)];
+        let latest = [candle(Micros(200 * HOUR), 400, 1)];
         let at = |minutes: u64| {
             let mut nearby = nearby(Interval::Hour, &[]);
             nearby[0] = NearbyCandles { interval: Interval::Minute, candles: &latest };
-            with_proven_gaps(200 * HOUR + minutes * 60_000_000, &hours, nearby)
+            with_proven_gaps(Micros(200 * HOUR + minutes * 60_000_000), &hours, nearby)
         };
         let row = at(10);
         assert_eq!((row.return_1h, row.return_4h), (None, None));
@@ -430,7 +430,7 @@ mod tests {
     fn turnover_is_estimated_from_the_typical_price_without_a_quote_volume() {
         let mut hours: Vec<_> = (0..25).map(|n| hour(n, 10, 2)).collect();
         let of = |hours: &[IntervalCandle]| {
-            with_proven_gaps(25 * HOUR, hours, nearby(Interval::Minute, &[]))
+            with_proven_gaps(Micros(25 * HOUR), hours, nearby(Interval::Minute, &[]))
         };
         assert_eq!(
             (of(&hours).turnover_24h, &*of(&hours).reason),
@@ -449,14 +449,15 @@ mod tests {
             .map(|n| hour(n, 100 + i128::from(n), 1))
             .collect();
         let with = |doubt: Option<UnprovenReason>| {
-            let gap_verdict = |_, times: Range<u64>, _| {
-                PROVEN.with_doubt(
-                    doubt.filter(|_| times.start < 190 * HOUR && times.end > 150 * HOUR),
-                )
-            };
+            let gap_verdict =
+                |_, times: Range<Micros>, _| {
+                    PROVEN.with_doubt(doubt.filter(|_| {
+                        times.start < Micros(190 * HOUR) && times.end > Micros(150 * HOUR)
+                    }))
+                };
             let (as_of_us, hours, gap_verdict) = (200 * HOUR, &hours, &gap_verdict);
             compute(&FactorInput {
-                as_of_us,
+                as_of_us: Micros(as_of_us),
                 hours,
                 earlier_candle: None,
                 nearby: nearby(Interval::Minute, &[]),
@@ -488,12 +489,12 @@ mod tests {
         let hours: Vec<_> = (20..200).map(|n| hour(n, 100 + i128::from(n % 7), 1)).collect();
         let with = |doubt: Option<UnprovenReason>| {
             let row = compute(&FactorInput {
-                as_of_us: 200 * HOUR,
+                as_of_us: Micros(200 * HOUR),
                 hours: &hours,
                 earlier_candle: None,
                 nearby: nearby(Interval::Hour, &[]),
                 gap_verdict: &|_, times, _| {
-                    PROVEN.with_doubt(doubt.filter(|_| times.start < 20 * HOUR))
+                    PROVEN.with_doubt(doubt.filter(|_| times.start < Micros(20 * HOUR)))
                 },
                 breaks: LastBreaks::default(),
             });
@@ -509,11 +510,15 @@ mod tests {
     fn price_from_a_file_is_provisional_and_void_outside_the_venues_hour() {
         let hours: Vec<_> = (0..200).map(|n| hour(n, 100, 1)).collect();
         let reason = |price| {
-            let mut minute = [candle(199 * HOUR, price, 1)];
+            let mut minute = [candle(Micros(199 * HOUR), price, 1)];
             (minute[0].candle.origin, minute[0].verdict) =
                 (CandleOrigin::File, UnprovenReason::Imported.into());
-            with_proven_gaps(200 * HOUR + HOUR / 2, &hours, nearby(Interval::Minute, &minute))
-                .reason
+            with_proven_gaps(
+                Micros(200 * HOUR + HOUR / 2),
+                &hours,
+                nearby(Interval::Minute, &minute),
+            )
+            .reason
         };
         assert_eq!(reason(100), "imported without proof: return_1h");
         assert_eq!(reason(103), "contradicted by the venue: return_1h");
@@ -527,12 +532,16 @@ mod tests {
             .map(|n| hour(n, 100 + i128::from(n), if n == 29 { 46 } else { 24 }));
         let mut hours: Vec<IntervalCandle> = hours.collect();
         let minutes = [
-            candle(29 * HOUR, 129, 46),
-            candle(30 * HOUR, 258, 1),
-            candle(30 * HOUR + 600_000_000, 1, 1),
+            candle(Micros(29 * HOUR), 129, 46),
+            candle(Micros(30 * HOUR), 258, 1),
+            candle(Micros(30 * HOUR + 600_000_000), 1, 1),
         ];
         let of = |hours: &[IntervalCandle]| {
-            with_proven_gaps(30 * HOUR + 600_000_000, hours, nearby(Interval::Minute, &minutes))
+            with_proven_gaps(
+                Micros(30 * HOUR + 600_000_000),
+                hours,
+                nearby(Interval::Minute, &minutes),
+            )
         };
         let row = of(&hours);
         assert_eq!((row.price, row.return_1h), (258.0, Some(1.0)));

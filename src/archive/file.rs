@@ -257,9 +257,9 @@ pub(crate) fn write(
 /// Writes a column of ids, counts or times.
 pub(crate) fn put_longs(
     group: &mut RowGroupWriter<'_>,
-    values: impl Iterator<Item = u64>,
+    values: impl Iterator<Item = impl Into<u64>>,
 ) -> Result<(), FileError> {
-    put_values::<Int64Type>(group, values.map(u64::cast_signed).collect(), None)
+    put_values::<Int64Type>(group, values.map(|it| it.into().cast_signed()).collect(), None)
 }
 
 /// Writes the next column. For an optional column, `levels` has a 1 for each row with a value.

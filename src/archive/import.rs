@@ -41,6 +41,7 @@ mod yahoo;
 
 use crate::interval::Interval;
 use columns::{ColumnOverrides, SidePerspective};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::symbol::Symbol;
 use numbers::DecimalSign;
 use source::VenueName;
@@ -68,7 +69,7 @@ pub struct ImportOptions {
     /// Whether to leave out candles that their file has with different values, instead of rejecting the file.
     pub skips_conflicts: bool,
     /// Rows after this time are rejected as being in the future.
-    pub latest_us: Option<u64>,
+    pub latest_us: Option<Micros>,
 }
 
 /// The reason why a file or one of its rows is rejected.

@@ -1,10 +1,11 @@
 //! The lengths of candles.
 
 use crate::InvalidOption;
+use cryptorun_core::types::market_time::Micros;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// The time from the start of a week to the Unix epoch, which was a Thursday.
-const WEEK_OFFSET_US: u64 = 3 * 24 * 3_600_000_000;
+const WEEK_OFFSET_US: Micros = Micros::days(3);
 
 /// A candle interval in UTC. Each is a multiple of every shorter one. Weeks begin on Monday.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -66,19 +67,19 @@ impl Interval {
         }
     }
 
-    pub fn micros(self) -> u64 {
-        self.minutes() * 60_000_000
+    pub fn micros(self) -> Micros {
+        Micros::mins(self.minutes())
     }
 
     /// Rounds a time down to the start of its interval.
-    pub fn floor(self, at_us: u64) -> u64 {
-        let offset = if self == Self::Week { WEEK_OFFSET_US } else { 0 };
+    pub fn floor(self, at_us: Micros) -> Micros {
+        let offset = if self == Self::Week { WEEK_OFFSET_US } else { Micros::ZERO };
         at_us.saturating_sub((at_us % self.micros() + offset) % self.micros())
     }
 
     /// Rounds a time up to an interval boundary.
-    pub fn ceil(self, at_us: u64) -> u64 {
-        self.floor(at_us.saturating_add(self.micros() - 1))
+    pub fn ceil(self, at_us: Micros) -> Micros {
+        self.floor(at_us.saturating_add(self.micros() - Micros(1)))
     }
 
     /// Returns the next shorter interval.
@@ -139,12 +140,12 @@ mod tests {
 
     #[test]
     fn weeks_begin_on_monday() {
-        let at = |text| WallTime::parse(text).unwrap().0 * 1000;
+        let at = |text| WallTime::parse(text).unwrap().micros();
         let monday = at("2026-01-05T00:00:00Z");
         assert_eq!(Interval::Week.floor(at("2026-01-11T23:59:59Z")), monday);
         assert_eq!(Interval::Week.floor(monday), monday);
         assert_eq!(Interval::Week.ceil(at("2025-12-29T00:00:01Z")), monday);
-        assert_eq!(Interval::Week.floor(1), 0);
+        assert_eq!(Interval::Week.floor(Micros(1)), Micros::ZERO);
     }
 
     #[test]

@@ -8,6 +8,7 @@ use crate::interval::Interval;
 use crate::tables::candles::{CandleOrigin, TableCandle};
 use crate::tables::trades::synthetic_ids::is_synthetic_id;
 use crate::tables::trades::{TableTrade, Taker, TradeValues};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::DataVerdict;
 use cryptorun_core::types::symbol::Symbol;
 use std::borrow::Cow;
@@ -41,7 +42,7 @@ impl IntervalCandle {
         Self { interval, candle, closed, verdict, price_break: false }
     }
 
-    pub fn times_us(&self) -> Range<u64> {
+    pub fn times_us(&self) -> Range<Micros> {
         self.candle.open_us..self.candle.open_us + self.interval.micros()
     }
 
@@ -102,8 +103,8 @@ pub fn keep_latest_revisions(candles: &mut Vec<TableCandle>) {
 pub struct MinuteSum {
     candle: TableCandle,
     /// The id and time of the opening trade; `last` has those of the closing trade.
-    first: (u64, u64),
-    last: (u64, u64),
+    first: (u64, Micros),
+    last: (u64, Micros),
     /// The part of the quote volume below 10^-18, in units of 10^-36.
     quote_volume_remainder: i128,
 }
@@ -139,7 +140,7 @@ impl MinuteSum {
     pub fn add(&mut self, trade: TradeValues) {
         // Trades are ordered by id. Times are compared only if one trade has a venue id and the other a synthetic id,
         // which is derived from its time.
-        let precedes = |a: (u64, u64), b: (u64, u64)| {
+        let precedes = |a: (u64, Micros), b: (u64, Micros)| {
             if is_synthetic_id(a.0) == is_synthetic_id(b.0) { a.0 < b.0 } else { a.1 < b.1 }
         };
         let (candle, place) = (&mut self.candle, (trade.id, trade.at_us));
@@ -228,7 +229,7 @@ mod tests {
         assert_eq!((minute.quote_volume, minute.volume), (Some(1_810_955 * ONE / 10 + 5), 4 * ONE));
         assert!(minute.complete && !MinuteSum::of(&rows[0]).finish(|id| id == 6).complete);
 
-        let open_us = minute.open_us + 60_000_000;
+        let open_us = minute.open_us + Micros::MINUTE;
         let next = TableCandle { open_us, close: 1, low: 1, complete: false, ..minute.clone() };
         let [day] = &roll_up(Interval::Day, &[minute.clone(), next])[..] else { panic!("one day") };
         assert_eq!(

@@ -11,6 +11,7 @@ use cryptorun_archive::import::columns::RowKind;
 use cryptorun_archive::import::files::Body;
 use cryptorun_archive::import::rows::ImportReader;
 use cryptorun_archive::import::table::ImportTable;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_platform::decoders::Decoder;
 use std::path::Path;
 
@@ -45,5 +46,7 @@ fn collect_candles(table: ImportTable<'_>, options: &ImportOptions) {
     for row in CandleReader::new(table, None).into_iter().flatten().flatten() {
         let _ = collector.add(row);
     }
-    assert!(collector.flush().unwrap_or_default().iter().all(|it| it.validate(u64::MAX).is_ok()));
+    assert!(
+        collector.flush().unwrap_or_default().iter().all(|it| it.validate(Micros::MAX).is_ok())
+    );
 }

@@ -7,6 +7,7 @@ pub mod codec;
 pub mod decimal;
 pub mod fact;
 pub mod link_stats;
+pub mod market_time;
 pub mod name;
 pub mod parse;
 pub mod pattern;

@@ -10,21 +10,21 @@ mod evidence;
 pub(crate) use evidence::{OtherCandles, PageDraft, is_same_volume};
 
 use crate::decimal::parse_wide;
-use crate::ids::IdSet;
+use crate::ids::MinuteSet;
 use crate::model::{Source, Symbol, VenueId};
 use crate::rest::RestResponse;
 use crate::venue::DecodeError;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-pub(crate) const MINUTE_US: u64 = 60_000_000;
 /// The time after its end that a candle may take to include its last trades.
-pub(crate) const SETTLE_US: u64 = 3_000_000;
+pub(crate) const SETTLE_US: Micros = Micros::secs(3);
 /// A list may be this far behind the market. A newer candle is final only if the list continues after it.
-const LATE_MAX_US: u64 = 60 * MINUTE_US;
+const LATE_MAX_US: Micros = Micros::HOUR;
 
 /// The candles that a venue's REST API has.
 #[derive(Clone, Copy, Debug)]
@@ -36,7 +36,7 @@ pub struct CandleOffer {
     /// Whether only the newest page of each interval is available.
     pub is_newest_only: bool,
     /// The time after its end from which a candle is final.
-    pub settle_us: u64,
+    pub settle_us: Micros,
     /// Whether an interval without trades has a row too.
     pub lists_quiet_intervals: bool,
 }
@@ -46,7 +46,7 @@ pub struct CandleRequest {
     /// One of [`CandleOffer::intervals`].
     pub minutes: u64,
     /// Whole intervals, at most [`CandleOffer::page_size`].
-    pub times_us: Range<u64>,
+    pub times_us: Range<Micros>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -54,10 +54,10 @@ pub struct CandlePage {
     /// The candles within `covered_minutes`, oldest first.
     pub candles: Vec<VenueCandle>,
     /// The requested minutes since 1970 that have no other candle.
-    pub covered_minutes: IdSet,
+    pub covered_minutes: MinuteSet,
     /// The time before which the venue lists no candle of this interval, if that is after the requested start. Trades
     /// may have happened earlier.
-    pub offered_from_us: Option<u64>,
+    pub offered_from_us: Option<Micros>,
     /// The first requested candle that was left out as unusable.
     pub unusable: Option<UnusableCandle>,
 }
@@ -72,7 +72,7 @@ pub struct UnusableCandle {
 /// A candle as the venue lists it. Prices and volumes are in units of 10^-18.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VenueCandle {
-    pub open_us: u64,
+    pub open_us: Micros,
     pub open: i128,
     pub high: i128,
     pub low: i128,
@@ -100,7 +100,7 @@ pub(crate) struct CandleApi {
     /// Splits a response's body into its rows.
     pub rows: fn(&[u8]) -> Result<Vec<&RawValue>, DecodeError>,
     /// The unit of a row's first column, which is its time.
-    pub time_unit_us: u64,
+    pub time_unit_us: Micros,
     /// Reads a row's other columns.
     pub candle: fn(&Row<'_>) -> Result<VenueCandle, DecodeError>,
     /// The column that is 1 for a finished candle, if the venue has one.
@@ -108,26 +108,27 @@ pub(crate) struct CandleApi {
 }
 
 impl CandleRequest {
-    pub(crate) fn interval_us(&self) -> u64 {
-        self.minutes * MINUTE_US
+    pub(crate) fn interval_us(&self) -> Micros {
+        self.minutes * Micros::MINUTE
     }
 
     pub(crate) fn count(&self) -> u64 {
         self.times_us.end.saturating_sub(self.times_us.start) / self.interval_us()
     }
 
-    pub(crate) fn floor(&self, at_us: u64) -> u64 {
+    pub(crate) fn floor(&self, at_us: Micros) -> Micros {
         at_us - at_us % self.interval_us()
     }
 
     /// Adds evidence to the request, as far as one page has room: whole checking intervals, and a later candle.
-    pub(crate) fn widened(&self, offer: &CandleOffer, now_us: u64) -> Self {
+    pub(crate) fn widened(&self, offer: &CandleOffer, now_us: Micros) -> Self {
         let (Range { start, end }, one) = (self.times_us.clone(), self.interval_us());
-        let step = CandleOffer::checking_interval(self.minutes).map_or(one, |it| it * MINUTE_US);
+        let step =
+            CandleOffer::checking_interval(self.minutes).map_or(one, |it| it * Micros::MINUTE);
         let (whole_start, whole_end) = (start - start % step, end.next_multiple_of(step));
         let latest_end = end.max(self.floor(now_us)) + one;
         let wider = [(whole_start, whole_end + one), (whole_start, whole_end), (start, end + one)];
-        let request = |(start, end): (u64, u64)| Self {
+        let request = |(start, end): (Micros, Micros)| Self {
             minutes: self.minutes,
             times_us: start..end.min(latest_end),
         };
@@ -140,17 +141,17 @@ impl CandleRequest {
 pub(crate) struct CandleList {
     pub request: CandleRequest,
     /// The candles that will not change, including those without trades.
-    pub finished: BTreeMap<u64, VenueCandle>,
+    pub finished: BTreeMap<Micros, VenueCandle>,
     /// The candles that may still change: the unfinished one, or the last of a list that may be late.
-    pub unfinished: BTreeMap<u64, VenueCandle>,
-    pub unusable: BTreeMap<u64, &'static str>,
+    pub unfinished: BTreeMap<Micros, VenueCandle>,
+    pub unusable: BTreeMap<Micros, &'static str>,
     /// The number of rows without a readable time.
     pub undated_rows: usize,
     /// The starts of the first and the last listed interval.
-    pub listed_us: Option<(u64, u64)>,
+    pub listed_us: Option<(Micros, Micros)>,
     /// The end of the last interval that has settled by the venue's clock.
-    pub settled_us: u64,
-    pub at_us: u64,
+    pub settled_us: Micros,
+    pub at_us: Micros,
 }
 
 pub(crate) fn path(source: &Source, request: &CandleRequest) -> String {
@@ -164,11 +165,11 @@ impl CandleList {
         request: &CandleRequest,
         response: &RestResponse,
     ) -> Result<Self, DecodeError> {
-        let (api, at_us) = (&venue.spec().candle_api, response.at.0.saturating_mul(1_000));
+        let (api, at_us) = (&venue.spec().candle_api, response.at.micros());
         let texts = (api.rows)(&response.body)?;
         let dated = |text: &&'_ RawValue| {
             let row: Row<'_> = serde_json::from_str(text.get()).ok()?;
-            let open_us = row.integer(0).ok()?.checked_mul(api.time_unit_us)?;
+            let open_us = Micros(row.integer(0).ok()?.checked_mul(api.time_unit_us.0)?);
             let is_finished = api.finished_column.map(|it| row.integer(it).is_ok_and(|it| it == 1));
             let candle = (api.candle)(&row).ok().map(|it| VenueCandle { open_us, ..it });
             (open_us <= at_us.saturating_add(LATE_MAX_US)).then_some((open_us, candle, is_finished))
@@ -199,11 +200,11 @@ impl CandleList {
     }
 
     /// Returns the candle of an interval, finished or not.
-    pub fn candle(&self, start_us: u64) -> Option<&VenueCandle> {
+    pub fn candle(&self, start_us: Micros) -> Option<&VenueCandle> {
         self.finished.get(&start_us).or(self.unfinished.get(&start_us))
     }
 
-    fn add(&mut self, start_us: u64, candle: Option<VenueCandle>, is_finished: Option<bool>) {
+    fn add(&mut self, start_us: Micros, candle: Option<VenueCandle>, is_finished: Option<bool>) {
         let fault = match &candle {
             None => Some("its numbers are unreadable"),
             Some(it) if it.open_us != start_us => Some("it does not begin with an interval"),

@@ -11,6 +11,7 @@ mod observations;
 pub use capture::{Capture, CaptureOptions};
 
 use crate::recording::Recording;
+use cryptorun_core::types::market_time::Micros;
 use observations::Observations;
 use serde::Serialize;
 
@@ -83,6 +84,6 @@ impl Comparisons {
     }
 }
 
-fn format_seconds(micros: u64) -> String {
-    format!("{:.1} s", micros as f64 / 1e6)
+fn format_seconds(micros: Micros) -> String {
+    format!("{:.1} s", micros.0 as f64 / 1e6)
 }

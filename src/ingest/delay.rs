@@ -4,6 +4,7 @@
 //! venue's clock that does not depend on the local wall clock.
 
 use super::intake::Now;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_platform::clock::BootTime;
 use std::collections::VecDeque;
@@ -25,16 +26,16 @@ pub struct DelayEstimator {
 
 impl DelayEstimator {
     /// Samples the delay of an event with venue time `at_us`, unless the last sample is too recent.
-    pub fn record(&mut self, now: Now, at_us: u64) {
+    pub fn record(&mut self, now: Now, at_us: Micros) {
         if self.sampled_at.is_some_and(|taken| now.boot - taken < SAMPLE_INTERVAL) {
             return;
         }
         self.sampled_at = Some(now.boot);
         self.samples_us.truncate(SAMPLES_MAX - 1);
-        let now_us = now.wall.0.saturating_mul(1_000);
-        self.samples_us.push_front(now_us.wrapping_sub(at_us).cast_signed());
+        let now_us = now.wall.micros();
+        self.samples_us.push_front(now_us.0.wrapping_sub(at_us.0).cast_signed());
         self.timestamps.truncate(TIMESTAMPS_MAX - 1);
-        self.timestamps.push_front((WallTime(at_us / 1_000), now.boot));
+        self.timestamps.push_front((at_us.wall(), now.boot));
     }
 
     /// Returns a reading of the venue's clock, and when it was taken. It lags by the feed's delay.
@@ -63,7 +64,7 @@ mod tests {
         for (second, error_s) in (0..).zip([0, 0, 900, 0, 0, 0, 0, 0, 900]) {
             assert_eq!(delay.venue_clock(), None);
             let now = Now { boot: BootTime(second * 1_000_000_000), wall: WallTime(error_s) };
-            delay.record(now, (5_000 + second + error_s) * 1_000_000);
+            delay.record(now, Micros((5_000 + second + error_s) * 1_000_000));
         }
         assert_eq!(delay.venue_clock(), Some((WallTime(5_008_000), BootTime(8_000_000_000))));
     }
@@ -75,8 +76,8 @@ mod tests {
         let mut receive = |second: u64, took_ms: u64| {
             let boot = BootTime(second * 1_000_000_000);
             let now = Now { boot, wall: WallTime(1_000_000 + second * 1_000) };
-            delay.record(now, (now.wall.0 - took_ms) * 1_000);
-            delay.record(now, 0); // This sample is ignored, because it comes too soon after the previous sample.
+            delay.record(now, Micros((now.wall.0 - took_ms) * 1_000));
+            delay.record(now, Micros::ZERO); // This sample is ignored, because it comes too soon after the previous sample.
             delay.median_us()
         };
         assert_eq!(receive(1, 40), Some(40_000));

@@ -1,5 +1,6 @@
 //! The output of ingestion: events for consumers, and the feed's state for reports and metrics.
 
+use cryptorun_core::types::market_time::Micros;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -25,7 +26,7 @@ pub enum FeedEvent {
     /// be missing: a pair's trades can stop arriving while the connection stays up.
     Watermark {
         source: Source,
-        at_us: u64,
+        at_us: Micros,
     },
     GapOpened {
         source: Source,
@@ -67,7 +68,7 @@ pub enum Fact {
 pub struct Latest {
     /// The id of the pair's latest trade; `None` if the venue lists no trade.
     pub last_id: Option<u64>,
-    pub to_us: u64,
+    pub to_us: Micros,
     /// The venue does not trade the pair.
     pub is_halted: bool,
 }
@@ -256,7 +257,7 @@ pub struct SymbolReport {
     pub duplicates: u64,
     pub backfilled: u64,
     pub last_trade: Option<TradeIdAndTime>,
-    pub watermark_us: u64,
+    pub watermark_us: Micros,
     pub gaps: u64,
     pub gaps_open: u32,
     pub ids_missing: u64,

@@ -3,6 +3,7 @@
 use super::decimal::{DecimalError, SCALE_MAX, count_decimals, parse_fixed, parse_wide};
 use super::model::{BookLevel, Instrument, Side, Source, Symbol, Trade, VenueId};
 use super::venue::{Channel, DecodeError};
+use cryptorun_core::types::market_time::Micros;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -109,14 +110,15 @@ impl FieldParser<'_> {
         id: u64,
         (price, qty): (&str, &str),
         taker: Option<Side>,
-        at_us: Option<u64>,
+        at_us: Option<Micros>,
     ) -> Result<Trade, DecodeError> {
         let (price, price_scale) =
             self.number_with_scale("price", price, self.instrument.price_scale)?;
         let (qty, qty_scale) = self.number_with_scale("qty", qty, self.instrument.qty_scale)?;
         let taker = taker.ok_or_else(|| self.malformed_field_error("side"))?;
-        let at_us =
-            at_us.filter(|at| *at > 0).ok_or_else(|| self.malformed_field_error("timestamp"))?;
+        let at_us = at_us
+            .filter(|at| *at > Micros::ZERO)
+            .ok_or_else(|| self.malformed_field_error("timestamp"))?;
         if price <= 0 || qty <= 0 {
             return Err(self.malformed_field_error(if price <= 0 { "price" } else { "qty" }));
         }

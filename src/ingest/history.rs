@@ -10,6 +10,7 @@ use super::candles::{CandlePage, CandleRequest, OtherCandles};
 use super::rest::{Priority, RestClient, RestError};
 use super::tickers::{VenueMarket, read_market};
 use super::venue::{DecodeError, Paging, TradeCursor, TradePage, VenueAdapter};
+use cryptorun_core::types::market_time::Micros;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -33,7 +34,7 @@ const SEARCH_STEPS_MAX: usize = 48;
 const FORWARD_PAGES_MAX: u64 = 3;
 /// If a trade has a requested id but is more than this much later than the expected times, it is a different trade: the
 /// venue restarted its numbering and reused the id.
-const SERIES_TIME_TOLERANCE_US: u64 = 1_000_000;
+const SERIES_TIME_TOLERANCE_US: Micros = Micros::SECOND;
 
 /// Why a venue's history could not serve a request.
 #[derive(Debug, thiserror::Error)]
@@ -92,7 +93,7 @@ pub struct ListedTrades {
 
 impl ListedTrades {
     /// Returns what a page shows about `ids`, whose trades happened by `until_us`.
-    pub fn on_page(mut page: TradePage, paging: Paging, ids: IdRange, until_us: u64) -> Self {
+    pub fn on_page(mut page: TradePage, paging: Paging, ids: IdRange, until_us: Micros) -> Self {
         page.trades = page.trades.into_iter().map(|trade| in_series_of(ids.first, trade)).collect();
         let latest_us = until_us.saturating_add(SERIES_TIME_TOLERANCE_US);
         if page.trades.iter().any(|trade| ids.contains(trade.id) && trade.at_us > latest_us) {
@@ -123,8 +124,8 @@ pub trait TradeHistory: Send + Sync + 'static {
     async fn trades(
         &self,
         source: &Source,
-        from_us: u64,
-        to_us: u64,
+        from_us: Micros,
+        to_us: Micros,
     ) -> Result<Vec<Trade>, HistoryError>;
 
     /// Returns one page of the trades with these ids, which happened within `times_us`.
@@ -132,7 +133,7 @@ pub trait TradeHistory: Send + Sync + 'static {
         &self,
         source: &Source,
         ids: IdRange,
-        times_us: RangeInclusive<u64>,
+        times_us: RangeInclusive<Micros>,
     ) -> Result<ListedTrades, HistoryError>;
 
     /// Returns the final candles of one page. Intervals without a candle may take three more requests to prove.
@@ -185,8 +186,8 @@ impl TradeHistory for VenueHistories {
     async fn trades(
         &self,
         source: &Source,
-        from: u64,
-        to: u64,
+        from: Micros,
+        to: Micros,
     ) -> Result<Vec<Trade>, HistoryError> {
         self.history_for(source)?.trades(source, from, to).await
     }
@@ -195,7 +196,7 @@ impl TradeHistory for VenueHistories {
         &self,
         source: &Source,
         ids: IdRange,
-        times_us: RangeInclusive<u64>,
+        times_us: RangeInclusive<Micros>,
     ) -> Result<ListedTrades, HistoryError> {
         self.history_for(source)?.trades_by_id(source, ids, times_us).await
     }
@@ -310,7 +311,7 @@ impl VenueHistory {
         &self,
         source: &Source,
         wanted: u64,
-        times_us: &RangeInclusive<u64>,
+        times_us: &RangeInclusive<Micros>,
         priority: Priority,
     ) -> Result<TradePage, HistoryError> {
         let at = |at_us| TradeCursor { at_us, id: None };
@@ -339,8 +340,11 @@ impl VenueHistory {
                 _ => late_us = from.at_us,
             }
             let span_us = late_us.saturating_sub(early.at_us);
-            from =
-                if is_near || span_us < 1_000_000 { early } else { at(early.at_us + span_us / 2) };
+            from = if is_near || span_us < Micros::SECOND {
+                early
+            } else {
+                at(early.at_us + span_us / 2)
+            };
         }
         Err(HistoryError::TradeNotFound(wanted, source.clone()))
     }
@@ -355,8 +359,8 @@ impl TradeHistory for VenueHistory {
     async fn trades(
         &self,
         source: &Source,
-        from_us: u64,
-        to_us: u64,
+        from_us: Micros,
+        to_us: Micros,
     ) -> Result<Vec<Trade>, HistoryError> {
         let symbol = &source.symbol;
         self.load_instrument(symbol, Priority::Listing).await?;
@@ -389,7 +393,7 @@ impl TradeHistory for VenueHistory {
         &self,
         source: &Source,
         ids: IdRange,
-        times_us: RangeInclusive<u64>,
+        times_us: RangeInclusive<Micros>,
     ) -> Result<ListedTrades, HistoryError> {
         self.load_instrument(&source.symbol, Priority::Listing).await?;
         let paging = self.adapter().venue.capabilities().paging;

@@ -17,6 +17,7 @@ mod witness;
 
 pub use bulk_proof::{BULK_PROOF_PAIRS_MIN, TICKER_LAG_US};
 
+use cryptorun_core::types::market_time::Micros;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,10 +55,10 @@ const PING_EVERY: Duration = Duration::from_secs(5);
 
 /// A venue timestamp that is more than this far ahead of the local clock does not advance the watermark. One of the two
 /// clocks is wrong, and a wrong watermark would close candles permanently.
-const VENUE_CLOCK_AHEAD_MAX_US: u64 = 10_000_000;
+const VENUE_CLOCK_AHEAD_MAX_US: Micros = Micros::secs(10);
 
 /// A list that is further behind the stream is a fault of its own pair, and does not delay the proof of the others.
-const LIST_LAG_MAX_US: u64 = 60_000_000;
+const LIST_LAG_MAX_US: Micros = Micros::MINUTE;
 
 /// The number of unreadable frames that are kept for a report, and the bytes of each.
 const UNREADABLE_FRAMES_MAX: usize = 16;
@@ -72,9 +73,8 @@ pub struct Now {
 
 impl Now {
     /// Returns the venue timestamp `at_us`, or `None` if it is implausibly far ahead of the local clock.
-    pub(crate) fn plausible_venue_time(self, at_us: u64) -> Option<u64> {
-        (at_us <= self.wall.0.saturating_mul(1_000).saturating_add(VENUE_CLOCK_AHEAD_MAX_US))
-            .then_some(at_us)
+    pub(crate) fn plausible_venue_time(self, at_us: Micros) -> Option<Micros> {
+        (at_us <= self.wall.micros().saturating_add(VENUE_CLOCK_AHEAD_MAX_US)).then_some(at_us)
     }
 }
 
@@ -152,7 +152,7 @@ pub struct Intake {
     list_lag: LagAllowance,
     witness: Witness,
     /// The latest venue time received on this connection.
-    latest_venue_time_us: u64,
+    latest_venue_time_us: Micros,
     next_ping: BootTime,
     /// When to start preparing a replacement connection.
     replace_at: Option<BootTime>,
@@ -189,7 +189,7 @@ impl Intake {
             bulk: BulkProof::default(),
             list_lag: LagAllowance::new(LIST_LAG_US),
             witness: Witness::default(),
-            latest_venue_time_us: 0,
+            latest_venue_time_us: Micros::ZERO,
             next_ping: BootTime::default(),
             replace_at: None,
             delay: DelayEstimator::default(),
@@ -218,7 +218,7 @@ impl Intake {
     pub fn connected(&mut self, now: Now, out: &mut Actions) {
         self.report_counters.connections += 1;
         (self.phase, self.connected_at, self.latest_venue_time_us) =
-            (ConnectionPhase::AwaitingInstruments, now.boot, 0);
+            (ConnectionPhase::AwaitingInstruments, now.boot, Micros::ZERO);
         self.listing.connected(now.boot, self.capabilities.streams_instruments);
         self.requests = Requests::default();
         self.liveness.connected(now.boot);
@@ -389,7 +389,7 @@ impl Intake {
             }
             VenueEvent::Book(message) => {
                 self.record_market_data(now);
-                self.advance_venue_time(now, message.at_us.unwrap_or(0));
+                self.advance_venue_time(now, message.at_us.unwrap_or(Micros::ZERO));
                 if let Some(at_us) = message.at_us.filter(|_| !message.snapshot) {
                     self.delay.record(now, at_us);
                 }
@@ -400,9 +400,9 @@ impl Intake {
         }
     }
 
-    fn advance_venue_time(&mut self, now: Now, at_us: u64) {
+    fn advance_venue_time(&mut self, now: Now, at_us: Micros) {
         self.latest_venue_time_us =
-            self.latest_venue_time_us.max(now.plausible_venue_time(at_us).unwrap_or(0));
+            self.latest_venue_time_us.max(now.plausible_venue_time(at_us).unwrap_or(Micros::ZERO));
     }
 
     /// Handles timeouts, pings, watermarks and retries. Called a few times a second.
@@ -460,8 +460,9 @@ impl Intake {
         out: &mut Actions,
     ) {
         let (venue, symbol) = (self.venue.as_ref(), &fetch.symbol);
-        let at_us = response.and_then(|it| now.plausible_venue_time(it.at.0.saturating_mul(1_000)));
-        let (at_us, is_trusted) = (at_us.unwrap_or(0), self.liveness.has_no_recent_stall(now.boot));
+        let at_us = response.and_then(|it| now.plausible_venue_time(it.at.micros()));
+        let (at_us, is_trusted) =
+            (at_us.unwrap_or(Micros::ZERO), self.liveness.has_no_recent_stall(now.boot));
         if fetch.kind == FetchKind::Instrument {
             // The list also describes other pairs, so it counts even if the pair that it was requested for is gone.
             let decode = |it: &RestResponse| venue.decode_instruments(symbol, &it.body);

@@ -31,6 +31,7 @@ mod next_connection;
 pub mod overload;
 pub mod pace;
 pub mod progress;
+pub mod range_set;
 pub mod recording;
 pub mod region_updates;
 pub mod repairer;

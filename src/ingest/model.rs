@@ -3,6 +3,7 @@
 //! Every region identifies a trade by (venue, symbol, venue id), which makes deduplication and gap repair exact set
 //! operations. Times are the venue's own, in microseconds; the receive time is never used instead.
 
+use cryptorun_core::types::market_time::Micros;
 use std::fmt;
 use std::str::FromStr;
 
@@ -144,7 +145,7 @@ pub struct Trade {
     pub taker: Side,
     /// The venue's time in microseconds since 1970. Finer digits are truncated, so that a trade falls into the same
     /// candle whether it arrives by stream, by REST or from another region.
-    pub at_us: u64,
+    pub at_us: Micros,
 }
 
 impl Trade {
@@ -183,29 +184,7 @@ pub struct Quote {
     pub price_scale: u8,
     pub qty_scale: u8,
     /// The venue's time of the last book update; 0 if the venue has not sent a time yet.
-    pub at_us: u64,
+    pub at_us: Micros,
 }
 
-/// A non-empty range of ids, with both ends included.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct IdRange {
-    pub first: u64,
-    pub last: u64,
-}
-
-impl IdRange {
-    pub fn contains(&self, id: u64) -> bool {
-        (self.first..=self.last).contains(&id)
-    }
-
-    /// Returns the number of ids in the range.
-    pub fn count(&self) -> u64 {
-        (self.last - self.first).saturating_add(1)
-    }
-}
-
-impl fmt::Display for IdRange {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}..={}", self.first, self.last)
-    }
-}
+pub type IdRange = crate::range_set::Span<u64>;

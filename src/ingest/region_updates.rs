@@ -7,6 +7,7 @@ use super::intake::{Actions, Now};
 use super::model::{Source, Symbol, Trade, VenueId};
 use super::sequence::FollowedPairs;
 use super::stream::Stream;
+use cryptorun_core::types::market_time::Micros;
 use std::collections::BTreeMap;
 
 /// The capacity of a feed's update channel. Senders block when it is full.
@@ -31,7 +32,7 @@ pub enum Update {
     /// The region has sent all trades of the source up to and including `at_us`.
     Complete {
         source: Source,
-        at_us: u64,
+        at_us: Micros,
     },
     /// Information about which trade ids exist, which another region obtained from the venue.
     Evidence {

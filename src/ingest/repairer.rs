@@ -13,6 +13,7 @@ use crate::history::ListedTrades;
 use crate::ids::IdSet;
 use crate::model::{IdRange, Trade};
 use crate::sequence::SHORT_GAP_MAX_US;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::clock::BootTime;
 use std::ops::RangeInclusive;
@@ -47,7 +48,7 @@ pub struct Patience {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VenueRequest {
     pub ids: IdRange,
-    pub times_us: RangeInclusive<u64>,
+    pub times_us: RangeInclusive<Micros>,
     /// The ids in `ids` that are missing.
     wanted: IdSet,
     is_long: bool,
@@ -127,7 +128,7 @@ impl Repairer {
     pub fn next_request(
         &mut self,
         now: BootTime,
-        times_us: impl Fn(IdRange) -> RangeInclusive<u64>,
+        times_us: impl Fn(IdRange) -> RangeInclusive<Micros>,
     ) -> Option<VenueRequest> {
         let unsearched = self.held.without(&self.searched);
         let due = self.requests.due(now, &self.wanted(now)).without(&unsearched);

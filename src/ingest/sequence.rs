@@ -9,6 +9,7 @@
 //! 1. Each id is accepted at most once.
 //! 2. Every id between the first and the highest is accepted, missing, or no longer awaited.
 
+use cryptorun_core::types::market_time::Micros;
 use std::collections::BTreeMap;
 
 use super::ids::IdSet;
@@ -19,7 +20,7 @@ use serde::{Deserialize, Serialize};
 /// The most trades that are fetched for the time in which a pair was not followed: ten pages at most venues.
 pub const ABSENT_TRADES_REPAIRED_MAX: u64 = 10_000;
 /// A gap up to this long is repaired about as fast as its candles could be fetched. For a longer one, candles come first.
-pub const SHORT_GAP_MAX_US: u64 = 5 * 60_000_000;
+pub const SHORT_GAP_MAX_US: Micros = Micros::mins(5);
 /// A resume point keeps whole gaps once it has this many ranges.
 const RESUMED_RANGES_MAX: usize = 64;
 
@@ -30,13 +31,13 @@ pub struct TradeSequence {
     /// The first trade since the venue last restarted its trade numbering, if this process knows of a restart.
     series_first_trade: Option<TradeIdAndTime>,
     /// See [`FollowedPair::since_us`].
-    pub(crate) followed_since_us: u64,
+    pub(crate) followed_since_us: Micros,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TradeIdAndTime {
     pub id: u64,
-    pub at_us: u64,
+    pub at_us: Micros,
 }
 
 impl Trade {
@@ -103,14 +104,14 @@ pub struct FollowedPair {
     /// The end of the pair's stored trades. It is read only when the feed starts to follow the pair.
     pub resume: Option<ResumePoint>,
     /// When the pair was last added, or zero. A long gap that begins earlier is an absence, and is not repaired.
-    pub since_us: u64,
+    pub since_us: Micros,
 }
 
 /// A range of missing ids, and a lower bound for the times of their trades.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MissingIds {
     pub ids: IdRange,
-    pub since_us: u64,
+    pub since_us: Micros,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -120,7 +121,7 @@ pub enum SequenceVerdict {
     /// The trade is new, and the ids before it are missing. `since_us` is the time of the trade before the gap.
     AfterGap {
         missing: IdRange,
-        since_us: u64,
+        since_us: Micros,
     },
     /// The trade had been missing.
     FillsGap,
@@ -221,7 +222,7 @@ mod tests {
     #[test]
     fn resume_point_keeps_only_the_rest_of_a_gap() {
         let gap = IdRange { first: 10, last: 99 };
-        let missing = vec![MissingIds { ids: gap, since_us: 0 }];
+        let missing = vec![MissingIds { ids: gap, since_us: Micros::ZERO }];
         let mut resume = ResumePoint { last: trade(100).id_and_time(), missing };
         // One page forwards, and two backwards.
         (10..30)
@@ -253,15 +254,15 @@ mod tests {
     #[test]
     fn resume_detects_trades_missed_during_downtime() {
         let mut sequence = TradeSequence::resume(Some(&ResumePoint {
-            last: TradeIdAndTime { id: 100, at_us: 7 },
-            missing: vec![MissingIds { ids: IdRange { first: 90, last: 91 }, since_us: 5 }],
+            last: TradeIdAndTime { id: 100, at_us: Micros(7) },
+            missing: vec![MissingIds { ids: IdRange { first: 90, last: 91 }, since_us: Micros(5) }],
         }));
         assert_eq!(sequence.observe(&trade(91)), SequenceVerdict::FillsGap);
         assert_eq!(sequence.observe(&trade(92)), SequenceVerdict::Duplicate);
         let missing = IdRange { first: 101, last: 149 };
         assert_eq!(
             sequence.observe(&trade(150)),
-            SequenceVerdict::AfterGap { missing, since_us: 7 }
+            SequenceVerdict::AfterGap { missing, since_us: Micros(7) }
         );
     }
 

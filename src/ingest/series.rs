@@ -6,13 +6,14 @@
 
 use crate::model::Trade;
 use crate::sequence::TradeIdAndTime;
+use cryptorun_core::types::market_time::Micros;
 
 /// The number of stored ids reserved for each series, that is, for each restart of a venue's trade numbering. It
 /// exceeds any venue's ids. Nine series stay below 2^53, above which most JSON readers lose digits.
 pub const SERIES_SPAN: u64 = 1_000_000_000_000_000;
 
 /// Times of neighbouring ids may step back by this much, because venues stamp trades on several machines.
-const TIME_JITTER_US: u64 = 1_000_000;
+const TIME_JITTER_US: Micros = Micros::SECOND;
 /// The maximum distance between ids for which [`TIME_JITTER_US`] is tolerated.
 const NEIGHBOUR_IDS: u64 = 100_000;
 
@@ -30,7 +31,8 @@ pub fn venue_id(id: u64) -> u64 {
 /// its numbering between them.
 pub fn is_out_of_order(a: TradeIdAndTime, b: TradeIdAndTime) -> bool {
     let (lower, higher) = if a.id <= b.id { (a, b) } else { (b, a) };
-    let jitter_us = if higher.id - lower.id <= NEIGHBOUR_IDS { TIME_JITTER_US } else { 0 };
+    let jitter_us =
+        if higher.id - lower.id <= NEIGHBOUR_IDS { TIME_JITTER_US } else { Micros::ZERO };
     lower.at_us > higher.at_us.saturating_add(jitter_us)
 }
 
@@ -48,7 +50,7 @@ mod tests {
 
     #[test]
     fn only_neighbouring_ids_may_step_back_in_time() {
-        let mark = |id, at_ms: u64| TradeIdAndTime { id, at_us: at_ms * 1000 };
+        let mark = |id, at_ms: u64| TradeIdAndTime { id, at_us: Micros(at_ms * 1000) };
         assert!(!is_out_of_order(mark(7, 5_000), mark(8, 9_000)));
         assert!(!is_out_of_order(mark(7, 5_900), mark(8, 5_000)));
         assert!(is_out_of_order(mark(8, 5_000), mark(7, 6_001)));

@@ -3,6 +3,7 @@
 use super::model::{Symbol, VenueId};
 use super::sequence::{FollowedPair, FollowedPairs, ResumePoints};
 use super::venue::VenueAdapter;
+use cryptorun_core::types::market_time::Micros;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VenueSettings {
@@ -41,7 +42,8 @@ impl VenueSettings {
 
     /// Returns the pairs of `symbols`, each with its resume point.
     pub fn followed_pairs(&self, resume: &ResumePoints) -> FollowedPairs {
-        let pair = |symbol| FollowedPair { resume: resume.get(symbol).cloned(), since_us: 0 };
+        let pair =
+            |symbol| FollowedPair { resume: resume.get(symbol).cloned(), since_us: Micros::ZERO };
         self.symbols.iter().map(|symbol| (symbol.clone(), pair(symbol))).collect()
     }
 

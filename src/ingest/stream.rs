@@ -22,13 +22,14 @@ use crate::model::{Instrument, PairStatus, Source, Symbol, Trade};
 use crate::sequence::{ResumePoint, SequenceVerdict, SeriesAssignment, TradeSequence};
 use crate::venue::{Capabilities, Channel};
 use confirmation::Confirmation;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_platform::clock::BootTime;
 use gaps::OpenGap;
 use renumbering::Renumbering;
 use subscription::Subscription;
 
 /// The minimum distance between watermarks. More frequent ones would only fill the event log.
-const WATERMARK_STEP_US: u64 = 500_000;
+const WATERMARK_STEP_US: Micros = Micros(500_000);
 
 #[derive(Debug)]
 pub struct Stream {
@@ -50,7 +51,7 @@ pub struct Stream {
     is_latest_trade_known: bool,
     confirmation: Confirmation,
     /// The time up to which the venue has confirmed that there is no trade after the last known one.
-    confirmed_to_us: u64,
+    confirmed_to_us: Micros,
     confirmation_order: u64,
     tally: Tally,
     /// The id of the last trade that the current subscription delivered.
@@ -99,7 +100,7 @@ impl Stream {
             sequence: TradeSequence::resume(resume),
             is_latest_trade_known: false,
             confirmation: Confirmation::default(),
-            confirmed_to_us: 0,
+            confirmed_to_us: Micros::ZERO,
             confirmation_order: 0,
             tally: Tally::default(),
             last_streamed_id: None,
@@ -312,7 +313,7 @@ impl Stream {
 
     /// Advances the watermark because another region has sent every trade up to `at_us`. Does nothing while this
     /// region's own connection is up to date with the pair's trades.
-    pub fn on_region_watermark(&mut self, now: BootTime, at_us: u64, out: &mut Actions) {
+    pub fn on_region_watermark(&mut self, now: BootTime, at_us: Micros, out: &mut Actions) {
         if !self.is_latest_trade_known {
             self.move_watermark_to(now, at_us, out);
         }
@@ -323,8 +324,8 @@ impl Stream {
     pub fn advance_watermark(
         &mut self,
         now: BootTime,
-        stream_us: u64,
-        listed_us: u64,
+        stream_us: Micros,
+        listed_us: Micros,
         out: &mut Actions,
     ) {
         if self.trade_subscription.is_none() || !self.is_listing_known() {
@@ -341,7 +342,7 @@ impl Stream {
         }
     }
 
-    fn move_watermark_to(&mut self, now: BootTime, at_us: u64, out: &mut Actions) {
+    fn move_watermark_to(&mut self, now: BootTime, at_us: Micros, out: &mut Actions) {
         let moves = at_us >= self.report.watermark_us.saturating_add(WATERMARK_STEP_US);
         if moves && !self.is_watermark_blocked(now) {
             self.report.watermark_us = at_us;

@@ -5,6 +5,7 @@ mod lone_repair;
 pub use lone_repair::{LoneRepair, with_repair};
 
 use crate::model::{Instrument, PairStatus, Side, Source, Symbol, Trade, VenueId};
+use cryptorun_core::types::market_time::Micros;
 
 pub fn symbol(text: &str) -> Symbol {
     text.parse().expect("a symbol")
@@ -24,7 +25,7 @@ pub fn trade(id: u64) -> Trade {
         price_scale: 1,
         qty_scale: 8,
         taker: Side::Buy,
-        at_us: id * 1_000_000,
+        at_us: Micros(id * 1_000_000),
     }
 }
 

@@ -13,6 +13,7 @@ pub mod kraken;
 pub mod okx;
 pub mod spec;
 
+use cryptorun_core::types::market_time::Micros;
 use std::fmt;
 use std::time::Duration;
 
@@ -171,7 +172,7 @@ impl Paging {
 
     /// Returns the cursor for requesting the page that contains `ids`. `since_us` is the time of the trade before those
     /// ids.
-    pub fn cursor(self, ids: IdRange, since_us: u64) -> TradeCursor {
+    pub fn cursor(self, ids: IdRange, since_us: Micros) -> TradeCursor {
         let (first, last) = (venue_id(ids.first), venue_id(ids.last));
         let id = match self {
             Self::ByTime | Self::Forwards(_) => first.saturating_sub(1),
@@ -182,7 +183,7 @@ impl Paging {
 
     /// Returns the cursor for requesting the page that ends with the venue's trade id `last`. For a venue that pages by
     /// time, the page begins at `since_us` instead.
-    pub fn cursor_up_to(self, last: u64, since_us: u64) -> TradeCursor {
+    pub fn cursor_up_to(self, last: u64, since_us: Micros) -> TradeCursor {
         let page = match self {
             Self::ByTime => 1,
             Self::Forwards(page) | Self::Backwards(page) => page,
@@ -235,7 +236,7 @@ pub enum VenueEvent {
     Heartbeat,
     /// The venue's current time, from a heartbeat or a response.
     Time {
-        at_us: u64,
+        at_us: Micros,
     },
     Subscribed {
         channel: Channel,
@@ -286,7 +287,7 @@ pub struct BookMessage {
     pub checksum: Option<u32>,
     /// The sequence numbers that the message covers, if the venue numbers book updates.
     pub update_range: Option<UpdateRange>,
-    pub at_us: Option<u64>,
+    pub at_us: Option<Micros>,
 }
 
 /// The sequence numbers of the book updates in a message: above `after`, up to and including `last`. For a snapshot,
@@ -300,7 +301,7 @@ pub struct UpdateRange {
 /// The start of a page of trades: a time, and a trade id if it is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TradeCursor {
-    pub at_us: u64,
+    pub at_us: Micros,
     pub id: Option<u64>,
 }
 

@@ -1,14 +1,14 @@
 //! Parses venue timestamps into microseconds since 1970. Finer digits are truncated, not rounded.
 
-pub(crate) const DAY_US: u64 = 86_400_000_000;
+use cryptorun_core::types::market_time::Micros;
 
 /// Parses an RFC 3339 time with up to nine decimals, such as `2023-09-24T14:10:23.799685Z`.
-pub fn rfc3339_us(text: &str) -> Option<u64> {
-    text.parse::<jiff::Timestamp>().ok()?.as_microsecond().try_into().ok()
+pub fn rfc3339_us(text: &str) -> Option<Micros> {
+    text.parse::<jiff::Timestamp>().ok()?.as_microsecond().try_into().ok().map(Micros)
 }
 
 /// Parses decimal seconds since 1970, such as `1616663618.1234567`.
-pub fn unix_seconds_us(text: &str) -> Option<u64> {
+pub fn unix_seconds_us(text: &str) -> Option<Micros> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
     if whole.is_empty() || whole.len() > 12 || fraction.is_empty() {
         return None;
@@ -16,6 +16,7 @@ pub fn unix_seconds_us(text: &str) -> Option<u64> {
     parse_digits(whole.as_bytes())?
         .checked_mul(1_000_000)?
         .checked_add(fraction_to_micros(fraction.as_bytes())?)
+        .map(Micros)
 }
 
 fn parse_digits(digits: &[u8]) -> Option<u64> {
@@ -42,15 +43,15 @@ mod tests {
 
     #[test]
     fn known_timestamps_parse_correctly() {
-        assert_eq!(rfc3339_us("1970-01-01T00:00:00.000000Z"), Some(0));
-        assert_eq!(rfc3339_us("2000-02-29T12:00:00Z"), Some(951_825_600_000_000));
-        assert_eq!(rfc3339_us("2026-07-10T00:00:00.123456Z"), Some(1_783_641_600_123_456));
-        assert_eq!(rfc3339_us("1970-01-01T01:00:01+01:00"), Some(1_000_000));
+        assert_eq!(rfc3339_us("1970-01-01T00:00:00.000000Z"), Some(Micros(0)));
+        assert_eq!(rfc3339_us("2000-02-29T12:00:00Z"), Some(Micros(951_825_600_000_000)));
+        assert_eq!(rfc3339_us("2026-07-10T00:00:00.123456Z"), Some(Micros(1_783_641_600_123_456)));
+        assert_eq!(rfc3339_us("1970-01-01T01:00:01+01:00"), Some(Micros(1_000_000)));
         // Nanoseconds are truncated, and tenths are scaled up.
-        assert_eq!(rfc3339_us("1970-01-01T00:00:00.0000019Z"), Some(1));
-        assert_eq!(rfc3339_us("1970-01-01T00:00:01.5Z"), Some(1_500_000));
-        assert_eq!(unix_seconds_us("1616663618.1234567"), Some(1_616_663_618_123_456));
-        assert_eq!(unix_seconds_us("1616663618"), Some(1_616_663_618_000_000));
+        assert_eq!(rfc3339_us("1970-01-01T00:00:00.0000019Z"), Some(Micros(1)));
+        assert_eq!(rfc3339_us("1970-01-01T00:00:01.5Z"), Some(Micros(1_500_000)));
+        assert_eq!(unix_seconds_us("1616663618.1234567"), Some(Micros(1_616_663_618_123_456)));
+        assert_eq!(unix_seconds_us("1616663618"), Some(Micros(1_616_663_618_000_000)));
     }
 
     #[test]
@@ -74,7 +75,7 @@ mod tests {
     proptest! {
         #[test]
         fn formatted_times_parse_back(ms in 0u64..8_640_000_000_000) {
-            prop_assert_eq!(rfc3339_us(&WallTime(ms).to_string()), Some(ms * 1000));
+            prop_assert_eq!(rfc3339_us(&WallTime(ms).to_string()), Some(Micros(ms * 1000)));
         }
 
         #[test]

@@ -42,6 +42,7 @@ use cryptorun_core::model::roster::moves::MoveProof;
 use cryptorun_core::model::scope::{Epoch, PartitionWrites, ScopeId, Tier};
 use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
 use cryptorun_core::model::statement::SignedStatement;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::time::{LogTime, Profile, Timing, WallTime};
 use cryptorun_core::types::token::Token;
@@ -360,7 +361,7 @@ impl TestWorkers {
     pub async fn run(&self, seconds: u64, symbols: &[&str]) {
         for _ in 0..seconds {
             self.send_directives();
-            let at_us = self.now().0 * 1000;
+            let at_us = self.now().micros();
             self.state().issue_and_send_trades(symbols, at_us);
             sleep(Duration::from_secs(1)).await;
         }
@@ -434,7 +435,7 @@ impl TestWorkersState {
     }
 
     /// Issues one trade per symbol, and sends it and the venue's progress to each connected region.
-    fn issue_and_send_trades(&mut self, symbols: &[&str], at_us: u64) {
+    fn issue_and_send_trades(&mut self, symbols: &[&str], at_us: Micros) {
         let new: Vec<Trade> =
             symbols.iter().map(|it| self.issue_trade(source(it), at_us)).collect();
         for (region, venue, feed, events) in &self.feeds {
@@ -456,13 +457,13 @@ impl TestWorkersState {
         }
     }
 
-    fn latest_trade_event(&self, source: &Source, to_us: u64) -> FeedEvent {
+    fn latest_trade_event(&self, source: &Source, to_us: Micros) -> FeedEvent {
         let last_id = self.venue_trades.iter().rfind(|it| it.source == *source).map(|it| it.id);
         let fact = Fact::Latest(Latest { last_id, to_us, is_halted: false });
         FeedEvent::Evidence { source: source.clone(), fact }
     }
 
-    pub fn issue_trade(&mut self, source: Source, at_us: u64) -> Trade {
+    pub fn issue_trade(&mut self, source: Source, at_us: Micros) -> Trade {
         let last = self.venue_trades.iter().rfind(|it| it.source == source);
         let id = last.map_or(101, |last| last.id + 1);
         let id = self.skipped_ids.range_containing(id).map_or(id, |skipped| skipped.last + 1);
@@ -623,7 +624,7 @@ impl Venues for FakeConnections {
 
 #[async_trait]
 impl TradeHistory for TestWorkers {
-    async fn trades(&self, _: &Source, _: u64, _: u64) -> Result<Vec<Trade>, HistoryError> {
+    async fn trades(&self, _: &Source, _: Micros, _: Micros) -> Result<Vec<Trade>, HistoryError> {
         Err(HistoryError::Unavailable("not listed by time"))
     }
 
@@ -631,7 +632,7 @@ impl TradeHistory for TestWorkers {
         &self,
         source: &Source,
         ids: IdRange,
-        _: RangeInclusive<u64>,
+        _: RangeInclusive<Micros>,
     ) -> Result<ListedTrades, HistoryError> {
         let state = self.state();
         if state.is_history_down {
@@ -648,10 +649,16 @@ impl TradeHistory for TestWorkers {
 impl TestWorkers {
     /// Returns a symbol's closed candles as a region serves them, and the open times of the candles that the region
     /// refuses to serve.
-    pub async fn read_candles(&self, region: &str, symbol: &str) -> (Vec<Candle>, Vec<u64>) {
+    pub async fn read_candles(&self, region: &str, symbol: &str) -> (Vec<Candle>, Vec<Micros>) {
         let (site, source) = (self.site(region), source(symbol));
-        let served =
-            minutes::latest(&site.shared, site.candles(), &source, 0..u64::MAX, 1000, false);
+        let served = minutes::latest(
+            &site.shared,
+            site.candles(),
+            &source,
+            Micros::ZERO..Micros::MAX,
+            1000,
+            false,
+        );
         let served = served.await.unwrap();
         let rows = served.rows.into_iter().map(|(row, _)| row);
         (rows.filter(|row| row.state != CandleState::Open).collect(), served.withheld_us)

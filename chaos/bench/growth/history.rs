@@ -10,6 +10,7 @@ use crate::host::{elapsed_ms, own_pid, resident_mib};
 use crate::{BenchError, BoxError, ResultExt};
 use cryptorun_archive::delta::version::{DataFile, TableSettings, Version};
 use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::WallTime;
@@ -141,8 +142,8 @@ async fn write_table_history(folder: &Path, days: u64) -> Result<(), BoxError> {
                 hash: Hash::of(&number.to_le_bytes()),
                 bytes: 30_000,
                 rows: 1_000,
-                first_us: at.0 * 1_000,
-                last_us: at.0 * 1_000 + 1,
+                first_us: Micros(at.0 * 1_000),
+                last_us: Micros(at.0 * 1_000 + 1),
                 ..DataFile::default()
             };
             let replaced = match number % VERSIONS_PER_DAY {

@@ -9,6 +9,7 @@ use crate::host::{elapsed_ms, own_pid, resident_mib};
 use crate::report::median;
 use crate::{BenchError, BoxError, ResultExt};
 use cryptorun_core::model::scope::{Epoch, ScopeId, Tier};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Stamp, WallTime};
@@ -141,10 +142,11 @@ pub async fn measure_folder(folder: &Path) -> Result<CandleMetrics, BoxError> {
     write(&sink, token, BatchKind::EpochStart, Vec::new()).await?;
     let keep = CandleSettings::default().closed_candles_kept;
     let stored = candles.query(move |store| store.newest(keep)).await?;
-    let next = stored.iter().map(|candle| candle.open_us).max().unwrap_or(0) / MINUTE_US + 1;
-    let symbols = stored.iter().filter(|c| c.open_us / MINUTE_US + 1 == next).count();
+    let next =
+        stored.iter().map(|candle| candle.open_us).max().unwrap_or(Micros::ZERO).minute() + 1;
+    let symbols = stored.iter().filter(|c| c.open_us.minute() + 1 == next).count();
     Aggregator::new(CandleSettings::default()).seed(stored)?;
-    write(&sink, token, BatchKind::Data, candles_for_minute(symbols, next)).await?;
+    write(&sink, token, BatchKind::Data, candles_for_minute(symbols, next.0)).await?;
     let first_write_ms = elapsed_ms(begun);
 
     let begun = SystemClock.boot();
@@ -153,7 +155,8 @@ pub async fn measure_folder(folder: &Path) -> Result<CandleMetrics, BoxError> {
         let mut slowest = 0.0_f64;
         for later in 1..=20 {
             let begun = SystemClock.boot();
-            write(&sink, token, BatchKind::Data, candles_for_minute(symbols, next + later)).await?;
+            write(&sink, token, BatchKind::Data, candles_for_minute(symbols, (next + later).0))
+                .await?;
             slowest = slowest.max(elapsed_ms(begun));
         }
         Ok::<_, BoxError>(slowest)
@@ -216,8 +219,9 @@ async fn write(
 ) -> Result<(), BenchError> {
     let make = move |prev: Position| {
         let count = u32::try_from(rows.len()).unwrap_or(u32::MAX);
-        let last = rows.iter().map(|row| row.open_us + MINUTE_US).max().unwrap_or(0);
-        let now = WallTime(last / 1000);
+        let last =
+            rows.iter().map(|row| row.open_us + Micros::MINUTE).max().unwrap_or(Micros::ZERO);
+        let now = last.wall();
         let (opened_at, sealed_at, watermark) = (now, now, now);
         let header =
             BatchHeader { token, prev, kind, opened_at, sealed_at, watermark, rows: count };
@@ -240,8 +244,8 @@ pub fn candle(number: usize, minute: u64) -> Option<Candle> {
             venue: VenueId::Kraken,
             symbol: format!("C{number:03}/USD").parse::<Symbol>().ok()?,
         },
-        interval_us: MINUTE_US,
-        open_us: minute * MINUTE_US,
+        interval_us: Micros::MINUTE,
+        open_us: Micros::mins(minute),
         price_scale: 1,
         qty_scale: 8,
         open: price,

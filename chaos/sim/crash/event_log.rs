@@ -4,6 +4,7 @@
 use super::component::{Component, RecoveryError, block_on_paused};
 use crate::market::busiest_source;
 use crate::spawn::task_writer;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::ManualClock;
 use cryptorun_platform::disk::{CrashSurvival, SimDisk};
@@ -65,7 +66,8 @@ async fn run(disk: &SimDisk, expected: &mut EventLogProgress) -> Result<(), Even
         if round % 4 == 1 {
             let gap = FeedGap::Trades(IdRange { first: ids.start, last: ids.start });
             events.push(FeedEvent::GapOpened { source: busiest_source(), gap });
-            events.push(FeedEvent::Watermark { source: busiest_source(), at_us: ids.start });
+            events
+                .push(FeedEvent::Watermark { source: busiest_source(), at_us: Micros(ids.start) });
         }
         expected.sent = ids.end;
         event_log.append(&events).await?;
@@ -154,7 +156,7 @@ fn trade(id: u64) -> FeedEvent {
         price_scale: 1,
         qty_scale: 8,
         taker: Side::Buy,
-        at_us: id * 1_000_000,
+        at_us: Micros(id * 1_000_000),
     };
     FeedEvent::Trade(trade, Via::Log)
 }

@@ -5,6 +5,7 @@ use super::component::{Component, RecoveryError, block_on_paused};
 use crate::spawn::task_writer;
 use cryptorun_client::session::state::ClockState;
 use cryptorun_core::model::scope::{Epoch, ScopeId, Tier};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Stamp, WallTime};
@@ -216,8 +217,8 @@ fn valid_for_checks(checks: u32) -> LeaseCheck {
 fn row(minute: u64) -> Candle {
     Candle {
         source: crate::market::busiest_source(),
-        interval_us: 60_000_000,
-        open_us: minute * 60_000_000,
+        interval_us: Micros::MINUTE,
+        open_us: Micros(minute * 60_000_000),
         price_scale: 1,
         qty_scale: 8,
         open: 10,

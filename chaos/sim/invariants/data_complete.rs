@@ -181,7 +181,8 @@ impl Sample {
             }
         }
         let first_us = market::trade(source, expected.first()?).at_us;
-        for open_us in (first_us / MINUTE_US..until_us / MINUTE_US).map(|minute| minute * MINUTE_US)
+        for open_us in
+            (first_us.0 / MINUTE_US..until_us / MINUTE_US).map(|minute| minute * MINUTE_US)
         {
             let wanted = expected.within(&trade_ids_in_minute(source, open_us)).count();
             let (_, stored) =

@@ -6,6 +6,7 @@ use crate::invariants::Violation;
 use crate::market::{self, MINUTE_US, PRICE_SCALE};
 use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::interval::Interval;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_worker::ingest::ids::IdSet;
 use cryptorun_worker::ingest::model::Source;
@@ -32,14 +33,15 @@ impl Reader {
         let (shared, mut all) = (&self.worker.shared, BTreeMap::new());
         for source in market::sources() {
             let (candles, limit) = (&self.worker.candles, usize::from(u16::MAX));
-            let found = minutes::latest(shared, candles, &source, 0..u64::MAX, limit, false);
+            let found =
+                minutes::latest(shared, candles, &source, Micros::ZERO..Micros::MAX, limit, false);
             let found = found.await.map_err(|error| format!("cannot read candles: {error}"))?;
             let mut served = ServedCompleteness {
                 complete_up_to: found.proven_to,
                 ..ServedCompleteness::default()
             };
             for (row, _) in &found.rows {
-                let issued = trade_ids_in_minute(&source, row.open_us);
+                let issued = trade_ids_in_minute(&source, row.open_us.0);
                 if row.complete {
                     self.world.tally("complete_candles");
                     if row.trades != issued.count() {
@@ -48,7 +50,7 @@ impl Reader {
                         ));
                     }
                 } else {
-                    served.incomplete_minutes_us.push(row.open_us);
+                    served.incomplete_minutes_us.push(row.open_us.0);
                 }
             }
             let in_log = Some(shared.hot.completeness_proof(&source).proven_to);
@@ -96,11 +98,13 @@ impl Reader {
         let reader = CandleReader::open(&shared.hot, Some(warm), false, None, &everything, now)
             .map_err(unreadable)?;
         let (interval, end) = (Interval::FiveMinutes, market::now_us(&self.world) + MINUTE_US);
-        let rows =
-            reader.read(interval, &everything.during(0..interval.ceil(end))).map_err(unreadable)?;
+        let rows = reader
+            .read(interval, &everything.during(Micros::ZERO..interval.ceil(Micros(end))))
+            .map_err(unreadable)?;
         for row in rows.into_iter().map(|it| it.candle).filter(|it| it.complete) {
             let source = source_of(&row.symbol);
-            let issued = market::ids_within(&source, row.open_us..row.open_us + interval.micros());
+            let issued =
+                market::ids_within(&source, row.open_us.0..(row.open_us + interval.micros()).0);
             let issued = CandleAggregates::of(&market::trades(&source, &issued)).in_table_units();
             if (row.trades, row.volume) != (Some(issued.trades), issued.volume) {
                 return Err(format!("{row:?} is served as complete; the venue has {issued:?}"));

@@ -5,6 +5,7 @@ use crate::market::{self, MINUTE_US};
 use crate::reader::Reader;
 use crate::worker::WorkerHandle;
 use crate::world::World;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_worker::ingest::model::Source;
 use cryptorun_worker::query::minutes;
 use std::collections::BTreeMap;
@@ -72,10 +73,10 @@ impl Readers {
                 }
             }
             let received = time_of(worker.acknowledged_trades()[&busiest].last());
-            self.trades_to_us = self.trades_to_us.max(received.unwrap_or(0));
+            self.trades_to_us = self.trades_to_us.max(received.unwrap_or(Micros::ZERO).0);
             if reads_tables && let Ok(tables) = Reader::new(world.clone(), worker).tables() {
                 let newest = time_of(tables.trades.get(&busiest).and_then(|ids| ids.last()));
-                self.history_to_us.extend(newest.map(|at_us| (id, at_us)));
+                self.history_to_us.extend(newest.map(|at_us| (id, at_us.0)));
                 self.tables_read_at = world.now();
             }
         }
@@ -126,9 +127,16 @@ impl Readers {
 /// Returns the time up to which a worker serves a pair's candles. A claim counts only as far as the rows bear it out:
 /// every pair trades in every minute, and the newest minute may not be served yet.
 async fn candles_to_us(worker: &WorkerHandle, source: &Source) -> Option<u64> {
-    let found = minutes::latest(&worker.shared, &worker.candles, source, 0..u64::MAX, 1, false)
-        .await
-        .ok()?;
+    let found = minutes::latest(
+        &worker.shared,
+        &worker.candles,
+        source,
+        Micros::ZERO..Micros::MAX,
+        1,
+        false,
+    )
+    .await
+    .ok()?;
     let (row, _) = found.rows.last()?;
-    Some((found.proven_to?.0 * 1000).min(row.open_us + 2 * MINUTE_US))
+    Some((found.proven_to?.0 * 1000).min((row.open_us + Micros(2 * MINUTE_US)).0))
 }

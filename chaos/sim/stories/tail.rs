@@ -98,7 +98,7 @@ pub(super) async fn check_all_trades_counted(
     for source in market::sources() {
         let first = logged.get(&source).and_then(IdSet::first).unwrap_or(1);
         let from_us = market::trade(&source, first).at_us;
-        let wanted = market::ids_within(&source, from_us..settled_us - settled_us % MINUTE_US);
+        let wanted = market::ids_within(&source, from_us.0..settled_us - settled_us % MINUTE_US);
         let missing = wanted.without(&counted.get(&source).cloned().unwrap_or_default());
         if !missing.is_empty() {
             let address = worker.address;

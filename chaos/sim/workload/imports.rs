@@ -8,6 +8,7 @@ use crate::world::World;
 use cryptorun_archive::delta::note::ImportNote;
 use cryptorun_archive::import::batch::{Group, format_import_id};
 use cryptorun_core::model::promotion::Kind;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_worker::ingest::ids::IdSet;
 use cryptorun_worker::tiers::cold::import::{ImportBatch, ImportJob};
 use cryptorun_worker::tiers::cold::to_table_trade;
@@ -140,12 +141,16 @@ fn find_difference(world: &Arc<World>, worker: &WorkerHandle) -> Option<String> 
         ));
     }
     let trades = [stored, reverted].map(|ids| market::trades(&source, &ids));
-    trades.iter().flatten().map(|it| it.at_us - it.at_us % market::MINUTE_US).find_map(|open_us| {
-        let wanted = held.within(&trade_ids_in_minute(&source, open_us)).count();
-        let (_, counted) =
-            tables.candles.get(&(source.clone(), open_us)).copied().unwrap_or_default();
-        (counted != wanted).then(|| {
-            format!("{address}: the candle at {open_us} has {counted} of {wanted} imported trades")
-        })
-    })
+    trades.iter().flatten().map(|it| it.at_us - it.at_us % Micros(market::MINUTE_US)).find_map(
+        |open_us| {
+            let wanted = held.within(&trade_ids_in_minute(&source, open_us.0)).count();
+            let (_, counted) =
+                tables.candles.get(&(source.clone(), open_us.0)).copied().unwrap_or_default();
+            (counted != wanted).then(|| {
+                format!(
+                    "{address}: the candle at {open_us} has {counted} of {wanted} imported trades"
+                )
+            })
+        },
+    )
 }

@@ -3,11 +3,11 @@
 use super::{Agreement, ComparedValues, FIRST_ROW_NUMBER_MAX, FileSeries, KnownInterval};
 use crate::interval::Interval;
 use crate::tables::trades::synthetic_ids::is_synthetic_id;
-use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::market_time::Micros;
 use std::fmt;
 
 /// The largest offset of a time zone.
-pub const SHIFT_MAX_US: u64 = 14 * 3_600_000_000;
+pub const SHIFT_MAX_US: Micros = Micros::hours(14);
 /// A quote volume divided by the base volume lies within this share of the candle's prices.
 const MEAN_PRICE_TOLERANCE: f64 = 0.01;
 /// In fewer intervals, missing rows may give that ratio by chance.
@@ -75,8 +75,8 @@ impl FileSeries {
         let evidence = format!(
             "{} of {compared} intervals differ. From {} to {}, the file has {}, and the venue {}",
             differing.len(),
-            WallTime(first.times.start / 1000),
-            WallTime(first.times.end / 1000),
+            first.times.start.wall(),
+            first.times.end.wall(),
             describe(self.sum(&first.times)),
             describe(first.candle),
         );
@@ -91,7 +91,7 @@ impl FileSeries {
             Contradiction {
                 evidence: format!(
                     "its ids begin with {id} at {}, and the venue has earlier trades",
-                    WallTime(first_us / 1000)
+                    first_us.wall()
                 ),
                 cause: LikelyCause::RowNumbers,
             }
@@ -140,11 +140,13 @@ impl FileSeries {
 
     /// Returns the shift, in minutes, under which most of the differing rows equal the venue's candles.
     fn best_shift(&self, known: &[KnownInterval], differing: &[&KnownInterval]) -> Option<i64> {
-        let minute_us = Interval::Minute.micros();
+        let minute_us = Micros::MINUTE;
         let unequal: Vec<_> =
             known.iter().filter(|it| self.compare(it) != Agreement::Equal).collect();
         let matches = |minutes: i64| {
-            let moved = |at_us: u64| at_us.saturating_add_signed(minutes * minute_us.cast_signed());
+            let moved = |at_us: Micros| {
+                Micros(at_us.0.saturating_add_signed(minutes * minute_us.cast_signed()))
+            };
             let both = unequal.iter().filter_map(|it| {
                 self.sum(&(moved(it.times.start)..moved(it.times.end))).zip(it.candle)
             });

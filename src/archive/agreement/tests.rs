@@ -3,15 +3,13 @@ use crate::series::{MinuteSum, roll_up};
 use crate::tables::trades::Taker;
 use crate::tables::trades::synthetic_ids::synthetic_id_at;
 
-const MINUTE_US: u64 = 60_000_000;
-const HOUR_US: u64 = 60 * MINUTE_US;
 const CENT: i128 = 10_i128.pow(16);
 
 /// Returns one trade for each minute of these hours.
 fn trades(hours: Range<u64>) -> Vec<TradeValues> {
     let trade = |n: u64| TradeValues {
         id: 5_000_000 + n,
-        at_us: n * MINUTE_US + 7,
+        at_us: n * Micros::MINUTE + Micros(7),
         price: i128::from(20_000 + n / 3 + n * n % 97) * CENT + CENT / 100 * i128::from(n % 89),
         quantity: i128::from(100 + n * n % 1_013) * CENT,
         taker: Taker::Buy,
@@ -28,7 +26,7 @@ fn candles(interval: Interval, hours: Range<u64>) -> Vec<TableCandle> {
 
 fn cause(file: &FileSeries) -> Option<LikelyCause> {
     let known = |it: &TableCandle| KnownInterval {
-        times: it.open_us..it.open_us + HOUR_US,
+        times: it.open_us..it.open_us + Micros::HOUR,
         candle: Some(it.into()),
     };
     let known: Vec<_> = candles(Interval::Hour, 0..96).iter().map(known).collect();
@@ -70,7 +68,7 @@ fn quote_volumes_of_a_thin_pair_below_a_price_of_one_are_named() {
     let mut rows: Vec<_> =
         candles(Interval::Minute, 24..48).into_iter().step_by(3).map(cheap).collect();
     let known = |it: &TableCandle| KnownInterval {
-        times: it.open_us..it.open_us + HOUR_US,
+        times: it.open_us..it.open_us + Micros::HOUR,
         candle: Some(it.into()),
     };
     let known: Vec<_> = roll_up(Interval::Hour, &rows).iter().map(known).collect();
@@ -86,8 +84,11 @@ fn quote_volumes_of_a_thin_pair_below_a_price_of_one_are_named() {
 fn each_mistake_in_a_file_of_candles_is_named() {
     use LikelyCause::*;
     for interval in [Interval::Minute, Interval::FiveMinutes, Interval::Hour] {
-        assert_eq!(of_candles(interval, |it| it.open_us += 9 * HOUR_US), Some(TimeShift(540)));
-        assert_eq!(of_candles(interval, |it| it.open_us -= 5 * HOUR_US), Some(TimeShift(-300)));
+        assert_eq!(of_candles(interval, |it| it.open_us += 9 * Micros::HOUR), Some(TimeShift(540)));
+        assert_eq!(
+            of_candles(interval, |it| it.open_us -= 5 * Micros::HOUR),
+            Some(TimeShift(-300))
+        );
         assert_eq!(of_candles(interval, |it| it.open_us += interval.micros()), Some(CloseTimes));
         assert_eq!(
             of_candles(interval, |it| it.volume *= it.close / (100 * CENT)),
@@ -97,11 +98,11 @@ fn each_mistake_in_a_file_of_candles_is_named() {
         let elsewhere =
             |it: &mut TableCandle| (it.high, it.volume) = (it.high + 9 * CENT, it.volume * 2);
         assert_eq!(of_candles(interval, elsewhere), Some(OtherMarket));
-        let one = |it: &mut TableCandle| it.high *= 1 + i128::from(it.open_us == 30 * HOUR_US);
+        let one = |it: &mut TableCandle| it.high *= 1 + i128::from(it.open_us == 30 * Micros::HOUR);
         assert_eq!(of_candles(interval, one), Some(SomeRows));
     }
     assert_eq!(
-        of_candles(Interval::Minute, |it| it.open_us += 345 * MINUTE_US),
+        of_candles(Interval::Minute, |it| it.open_us += 345 * Micros::MINUTE),
         Some(TimeShift(345))
     );
 }
@@ -115,6 +116,6 @@ fn missing_trades_contradict_only_consecutive_ids() {
     assert_eq!(cause(&FileSeries::of_trades(without_ids.clone())), None);
     assert_eq!(cause(&FileSeries::of_trades(numbered(70_000))), Some(LikelyCause::RowNumbers));
     assert_eq!(cause(&FileSeries::of_trades(numbered(1).take(300))), Some(LikelyCause::RowNumbers));
-    let shifted = without_ids.map(|it| TradeValues { at_us: it.at_us + 2 * HOUR_US, ..it });
+    let shifted = without_ids.map(|it| TradeValues { at_us: it.at_us + 2 * Micros::HOUR, ..it });
     assert_eq!(cause(&FileSeries::of_trades(shifted)), Some(LikelyCause::TimeShift(120)));
 }

@@ -235,6 +235,7 @@ fn put_column<T: DataType>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use cryptorun_core::types::market_time::Micros;
 
     #[test]
     fn checkpoint_has_one_action_per_row_and_a_valid_pointer() {
@@ -243,8 +244,8 @@ mod tests {
             hash: Hash::of(&[day as u8]),
             bytes: 900,
             rows: 7,
-            first_us: 5,
-            last_us: 9,
+            first_us: Micros(5),
+            last_us: Micros(9),
             ..DataFile::default()
         };
         let files: Vec<_> = (1..=28).map(|day| (file(day), WallTime(day))).collect();

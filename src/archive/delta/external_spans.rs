@@ -7,6 +7,8 @@ use crate::delta::version::Version;
 use crate::interval::Interval;
 use crate::tables::candles::CandleOrigin;
 use crate::tables::external::parse_origin;
+use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::market_time::Minute;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::IdSpan;
 use std::collections::BTreeMap;
@@ -14,15 +16,13 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-const MINUTE_US: u64 = 60_000_000;
-
 /// A span of time in which an interval without a row had no trades, according to its origin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExternalSpan {
     pub interval: Interval,
     pub origin: CandleOrigin,
     /// In microseconds since 1970, aligned to the interval.
-    pub times: Range<u64>,
+    pub times: Range<Micros>,
     /// The time of the version that added the span and its rows.
     pub stored_at: WallTime,
 }
@@ -58,8 +58,8 @@ pub fn uncovered(
     spans: &[ExternalSpan],
     interval: Interval,
     origin: CandleOrigin,
-    times: Range<u64>,
-) -> Vec<Range<u64>> {
+    times: Range<Micros>,
+) -> Vec<Range<Micros>> {
     let (mut next, end, mut holes) =
         (interval.ceil(times.start), interval.floor(times.end), Vec::new());
     for span in spans.iter().filter(|it| it.interval == interval && it.origin == origin) {
@@ -120,7 +120,7 @@ impl SpanHistory {
         self.by_source.iter().filter_map(of_source).collect()
     }
 
-    fn release(&mut self, key: &SpanKey, import: Option<&str>, times: &Range<u64>, number: u64) {
+    fn release(&mut self, key: &SpanKey, import: Option<&str>, times: &Range<Micros>, number: u64) {
         let Some(all) = self.by_source.get_mut(&key.source) else { return };
         let mut remainders = Vec::new();
         for owned in all.iter_mut().filter(|it| it.versions.end == u64::MAX) {
@@ -143,7 +143,6 @@ impl SpanHistory {
     }
 }
 
-fn to_times(minutes: &IdSpan) -> Range<u64> {
-    minutes.first.saturating_mul(MINUTE_US)
-        ..minutes.last.saturating_add(1).saturating_mul(MINUTE_US)
+fn to_times(minutes: &IdSpan) -> Range<Micros> {
+    Minute(minutes.first).start()..Minute(minutes.last).end()
 }

@@ -11,6 +11,7 @@ use crate::delta::note::{Ids, VersionNote};
 use crate::delta::schema::{description, schema};
 use crate::file::scan::Selection;
 use cryptorun_core::types::chain::Chain;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
@@ -129,8 +130,8 @@ pub struct DataFile {
     pub bytes: u64,
     pub rows: u64,
     /// The times of the file's earliest and latest row, in microseconds.
-    pub first_us: u64,
-    pub last_us: u64,
+    pub first_us: Micros,
+    pub last_us: Micros,
     /// The lowest and highest symbol in the file. `None` in entries of older releases.
     pub symbols: Option<(String, String)>,
     /// For a CSV copy, the hash of the original Parquet file.
@@ -163,11 +164,11 @@ impl DataFile {
         let stats = Stats {
             num_records: self.rows,
             null_count: bounded.map(|column| (column.to_owned(), 0)).collect(),
-            min_values: Bounds { symbol: least, time: WallTime(self.first_us / 1000).to_string() },
+            min_values: Bounds { symbol: least, time: self.first_us.wall().to_string() },
             // Round up, because readers skip files whose maximum is below the time that they search for.
             max_values: Bounds {
                 symbol: most,
-                time: WallTime(self.last_us.div_ceil(1000)).to_string(),
+                time: WallTime(self.last_us.div_ceil(Micros(1000))).to_string(),
             },
         };
         serde_json::to_string(&stats).unwrap_or_default()
@@ -411,7 +412,7 @@ impl FileInfo {
         let stats: Stats =
             serde_json::from_str(&self.stats).map_err(|error| invalid(error.to_string()))?;
         let span = self.tags.get("span_us").and_then(|span| span.split_once(' '));
-        let span = span.and_then(|(a, b)| Some((a.parse().ok()?, b.parse().ok()?)));
+        let span = span.and_then(|(a, b)| Some((Micros(a.parse().ok()?), Micros(b.parse().ok()?))));
         let (first_us, last_us) = span.ok_or_else(|| invalid("no span".to_owned()))?;
         let (bytes, rows) = (self.size, stats.num_records);
         let symbols = stats.min_values.symbol.zip(stats.max_values.symbol);
@@ -455,8 +456,8 @@ mod tests {
             hash: Hash::of(date.as_bytes()),
             bytes: 9_000,
             rows: 70,
-            first_us: 1_766_000_000_000_001,
-            last_us: 1_766_000_060_000_001,
+            first_us: Micros(1_766_000_000_000_001),
+            last_us: Micros(1_766_000_060_000_001),
             symbols: Some(("BTC/USD".to_owned(), "ETH/USD".to_owned())),
             csv_of: None,
         };
@@ -506,7 +507,7 @@ mod tests {
     fn time_statistics_enclose_all_rows() {
         let version = version(3);
         let stats: Stats = serde_json::from_str(&version.files[0].stats()).unwrap();
-        let us = |times: &Bounds| WallTime::parse(&times.time).unwrap().0 * 1000;
+        let us = |times: &Bounds| WallTime::parse(&times.time).unwrap().micros();
         assert!(us(&stats.max_values) >= version.files[0].last_us);
         assert!(us(&stats.min_values) <= version.files[0].first_us);
     }

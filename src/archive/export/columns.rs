@@ -14,6 +14,7 @@ use arrow_array::types::{Decimal128Type, Float64Type, Int64Type};
 use arrow_array::{ArrayRef, Int64Array, RecordBatch};
 use arrow_buffer::{BooleanBuffer, NullBuffer};
 use arrow_schema::{DataType, Field, Schema};
+use cryptorun_core::types::market_time::Micros;
 use std::sync::Arc;
 
 /// Converts rows to columns.
@@ -109,7 +110,7 @@ impl<'a> ColumnBuilder<'a> {
             (Self::Text(to), ExportCell::Text(text)) => to.push(text, 1),
             (Self::Time(to), ExportCell::Time(at_us)) => to.append_value(at_us.cast_signed()),
             (Self::Time(to), ExportCell::OptionalTime(at_us)) => {
-                to.append_option(at_us.map(u64::cast_signed))
+                to.append_option(at_us.map(Micros::cast_signed))
             }
             (Self::Decimal(to), ExportCell::Decimal(value)) => to.append_value(value),
             (Self::Decimal(to), ExportCell::OptionalDecimal(value)) => to.append_option(value),

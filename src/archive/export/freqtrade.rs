@@ -201,6 +201,7 @@ mod tests {
     use crate::series::IntervalCandle;
     use arrow_array::types::TimestampMillisecondType;
     use arrow_ipc::reader::FileReader;
+    use cryptorun_core::types::market_time::Micros;
 
     /// Encodes the candles of these sources and hours. Hour 2 is incomplete, and hour 3 is open. `NEW/USD` has a price
     /// break in hour 1.
@@ -214,7 +215,7 @@ mod tests {
             row.price_break = (symbol, hour) == ("NEW/USD", 1);
             let it = &mut row.candle;
             (it.venue, it.symbol) = (venue.into(), Symbol::parse_exact(symbol).unwrap());
-            (it.open_us, it.complete) = (hour * 3_600_000_000, hour < 2);
+            (it.open_us, it.complete) = (Micros::hours(hour), hour < 2);
             [it.open, it.high, it.low, it.close, it.volume] =
                 [2, 4, 1, 3, 5].map(|it| it * 10_i128.pow(17));
             bytes.extend(encoder.encode(&to_batch(&[row]).unwrap()).unwrap());

@@ -9,6 +9,7 @@ use crate::responses::FactorRow;
 use crate::series::{IntervalCandle, MinuteSum};
 use crate::tables::trades::synthetic_ids::is_synthetic_id;
 use crate::tables::trades::{TableTrade, Taker};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::{DataVerdict, Quality};
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::wire::{IdSpan, MissingTrades, SourceCoverage};
@@ -64,7 +65,7 @@ impl ExportRow for FactorRow {
     const COLUMNS: &'static [Column<Self>] = &[
         ("venue", |it| Text(&it.venue)),
         ("symbol", |it| Text(&it.symbol)),
-        ("as_of", |it| Time(it.as_of.0 * 1000)),
+        ("as_of", |it| Time(it.as_of.micros())),
         ("price", |it| Float(Some(it.price))),
         ("return_1h", |it| Float(it.return_1h)),
         ("return_4h", |it| Float(it.return_4h)),
@@ -92,13 +93,13 @@ impl ExportRow for FactorRow {
         ("depth_complete_0_5", |it| OptionalBoolean(it.depth_complete_0_5)),
         ("depth_complete_1", |it| OptionalBoolean(it.depth_complete_1)),
         ("depth_complete_2", |it| OptionalBoolean(it.depth_complete_2)),
-        ("last_trade", |it| OptionalTime(it.last_trade.map(|at| at.0 * 1000))),
+        ("last_trade", |it| OptionalTime(it.last_trade.map(|at| at.micros()))),
         ("origin", |it| Text(it.origin.as_str())),
         ("revised", |it| Boolean(it.revised)),
-        ("time", |it| OptionalTime(it.time.map(|at| at.0 * 1000))),
+        ("time", |it| OptionalTime(it.time.map(|at| at.micros()))),
         ("in_universe", |it| OptionalBoolean(it.in_universe)),
         ("current", |it| OptionalBoolean(it.current)),
-        ("known_at", |it| OptionalTime(it.known_at.map(|at| at.0 * 1000))),
+        ("known_at", |it| OptionalTime(it.known_at.map(|at| at.micros()))),
         ("price_quality", |it| quality(it.qualities.price_quality)),
         ("return_1h_quality", |it| quality(it.qualities.return_1h_quality)),
         ("return_4h_quality", |it| quality(it.qualities.return_4h_quality)),
@@ -128,7 +129,7 @@ pub struct CoverageRow {
     expected: Option<IdSpan>,
     missing_trades: u64,
     lost_trades: u64,
-    confirmed_to_us: u64,
+    confirmed_to_us: Micros,
     staleness_ms: Option<u64>,
     quality: Option<Quality>,
 }
@@ -146,7 +147,7 @@ impl From<SourceCoverage> for CoverageRow {
             expected: coverage.expected,
             missing_trades: count(&coverage.holes),
             lost_trades: count(&coverage.lost),
-            confirmed_to_us: coverage.confirmed_to.0 * 1000,
+            confirmed_to_us: coverage.confirmed_to.micros(),
             staleness_ms: coverage.staleness.map(|it| it.0),
             quality: coverage.quality,
         }

@@ -7,10 +7,9 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::{Decimal128Type, Float64Type, Int64Type, TimestampMicrosecondType};
 use arrow_array::{Array, ArrayRef, RecordBatch};
 use arrow_buffer::{BooleanBuffer, NullBuffer};
-use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::market_time::Micros;
 
 const ONE: u128 = 1_000_000_000_000_000_000;
-const DAY_US: u64 = 86_400_000_000;
 
 /// Writes RFC 3339 times, and caches the formatted date.
 #[derive(Default)]
@@ -20,25 +19,24 @@ pub struct TimeWriter {
 
 impl TimeWriter {
     /// Writes a time, always with six decimals, because some CSV readers infer the format from the first row.
-    fn write(&mut self, out: &mut Vec<u8>, at_us: u64) {
-        self.cached_date.take_if(|(day, _)| *day != at_us / DAY_US);
-        let (_, date) = self
-            .cached_date
-            .get_or_insert_with(|| (at_us / DAY_US, WallTime(at_us / 1000).to_string()));
+    fn write(&mut self, out: &mut Vec<u8>, at_us: Micros) {
+        self.cached_date.take_if(|(day, _)| *day != at_us / Micros::DAY);
+        let (_, date) =
+            self.cached_date.get_or_insert_with(|| (at_us / Micros::DAY, at_us.wall().to_string()));
         out.extend(date.bytes().take(11));
-        let (seconds, micros) = (at_us % DAY_US / 1_000_000, at_us % 1_000_000);
+        let (seconds, micros) = (at_us % Micros::DAY / Micros::SECOND, at_us % Micros::SECOND);
         for (value, after) in
             [(seconds / 3_600, b':'), (seconds / 60 % 60, b':'), (seconds % 60, b'.')]
         {
             out.extend([b'0' + (value / 10) as u8, b'0' + (value % 10) as u8, after]);
         }
-        out.extend(&itoa::Buffer::new().format(1_000_000 + micros).as_bytes()[1..]);
+        out.extend(&itoa::Buffer::new().format(1_000_000 + micros.0).as_bytes()[1..]);
         out.push(b'Z');
     }
 }
 
 /// Returns a time in RFC 3339, with microseconds.
-pub fn format_time_micros(at_us: u64) -> String {
+pub fn format_time_micros(at_us: Micros) -> String {
     let mut text = Vec::new();
     TimeWriter::default().write(&mut text, at_us);
     String::from_utf8_lossy(&text).into_owned()
@@ -103,7 +101,7 @@ fn write_rows(
                     out.extend(&written[keys[row] as usize]);
                     continue;
                 }
-                Values::Time(values) => ExportCell::Time(values[row].cast_unsigned()),
+                Values::Time(values) => ExportCell::Time(Micros(values[row].cast_unsigned())),
                 Values::Decimal(values) => ExportCell::Decimal(values[row]),
                 Values::Integer(values) => ExportCell::Integer(Some(values[row].cast_unsigned())),
                 Values::Float(values) => ExportCell::Float(Some(values[row])),

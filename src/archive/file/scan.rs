@@ -8,6 +8,7 @@ use crate::interval::Interval;
 use arrow_array::BooleanArray;
 use arrow_buffer::BooleanBuffer;
 use arrow_schema::ArrowError;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::symbol::Symbol;
 use parquet::arrow::ProjectionMask;
 use parquet::arrow::arrow_reader::{
@@ -31,13 +32,13 @@ pub struct Selection {
     /// Those of `symbols` that are selected only at these venues, because they are the venues' names of other symbols.
     pub aliases: BTreeMap<Symbol, BTreeSet<String>>,
     /// The selected time range, in microseconds since 1970.
-    pub times: Range<u64>,
+    pub times: Range<Micros>,
 }
 
 impl Selection {
     pub fn everything() -> Self {
         let (venues, symbols, aliases) = Default::default();
-        Self { venues, symbols, aliases, times: 0..u64::MAX }
+        Self { venues, symbols, aliases, times: Micros::ZERO..Micros::MAX }
     }
 
     pub fn has_source(&self, venue: &str, symbol: &Symbol) -> bool {
@@ -68,7 +69,7 @@ impl Selection {
     }
 
     /// Returns a copy of this selection with its time range replaced by `times`.
-    pub fn during(&self, times: Range<u64>) -> Self {
+    pub fn during(&self, times: Range<Micros>) -> Self {
         Self { times, ..self.clone() }
     }
 
@@ -93,7 +94,7 @@ impl Selection {
             symbols[row]
                 && venues[row]
                 && alias[row].is_none_or(|index| at_venue[row][index])
-                && self.times.contains(&times_us[row].cast_unsigned())
+                && self.times.contains(&Micros(times_us[row].cast_unsigned()))
                 && intervals.as_ref().is_none_or(|it| it[row])
         };
         Ok(BooleanBuffer::collect_bool(rows.len(), is_selected).into())
@@ -106,10 +107,10 @@ impl Selection {
             _ => None,
         };
         let times = match times.map(|(first, last)| (first.cast_unsigned(), last.cast_unsigned())) {
-            Some((first, last)) if first >= self.times.end || last < self.times.start => {
+            Some((first, last)) if first >= self.times.end.0 || last < self.times.start.0 => {
                 return Overlap::None;
             }
-            Some((first, last)) if first >= self.times.start && last < self.times.end => {
+            Some((first, last)) if first >= self.times.start.0 && last < self.times.end.0 => {
                 Overlap::All
             }
             _ => Overlap::Some,
@@ -248,7 +249,7 @@ mod tests {
         let of = |venue: &'static str, symbol: &str, ids: Range<u64>| {
             let first =
                 TableTrade { venue: venue.into(), symbol: symbol.parse().unwrap(), ..trade(0) };
-            ids.map(move |id| TableTrade { id, at_us: id, ..first.clone() })
+            ids.map(move |id| TableTrade { id, at_us: Micros(id), ..first.clone() })
         };
         let all = of("kraken", "BTC/USD", 0..rows).chain(of("kraken", "ETH/USD", 0..100));
         let all: Vec<TableTrade> = all.chain(of("okx", "BTC/USD", 0..100)).collect();
@@ -256,10 +257,10 @@ mod tests {
         let named = |name: &str| Selection::of_sources([&name.to_owned()]);
         for selection in [
             named("kraken:BTC/USD"),
-            named("kraken:BTC/USD").during(rows - 150..rows - 1),
+            named("kraken:BTC/USD").during(Micros(rows - 150)..Micros(rows - 1)),
             named("kraken:DOGE/USD"),
             named("okx:BTC/USD"),
-            Selection::everything().during(99..101),
+            Selection::everything().during(Micros(99)..Micros(101)),
         ] {
             let (mut scanner, mut found) = (Scanner::open(file.clone()).unwrap(), Vec::new());
             while let Some(runs) = scanner.trades(&selection).unwrap() {

@@ -13,6 +13,7 @@ use super::source::VenueName;
 use crate::InvalidOption;
 use crate::tables::trades::synthetic_ids::{SEQUENCE_BITS, is_synthetic_id, synthetic_id_at};
 use crate::tables::trades::{Taker, TradeColumns};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::wire::IdSpan;
 use std::collections::BTreeSet;
@@ -23,7 +24,7 @@ pub const ROWS_MAX: usize = 100_000;
 pub const BYTES_MAX: usize = 8 << 20;
 
 /// How far in the future an imported row's time may be before the row is rejected.
-pub const FUTURE_TOLERANCE_US: u64 = 5 * 60_000_000;
+pub const FUTURE_TOLERANCE_US: Micros = Micros::mins(5);
 
 /// The first byte of a batch of trades names its layout. Layout 2 is that of candles.
 const COLUMN_LAYOUT: u8 = 3;
@@ -70,13 +71,13 @@ impl Group {
         let (TradeColumns { ids, times_us, prices, quantities, .. }, covers) =
             (&self.trades, &self.synthetic_id_ranges);
         let amount_end = const { 10_i128.pow(38) };
-        if times_us.iter().any(|at_us| *at_us >= 1 << (63 - SEQUENCE_BITS))
+        if times_us.iter().any(|at_us| at_us.0 >= 1 << (63 - SEQUENCE_BITS))
             || !prices.iter().all(|it| (1..amount_end).contains(it))
             || !quantities.iter().all(|it| (0..amount_end).contains(it))
         {
             return Err(Malformed("row"));
         }
-        let fits = |(&id, &at_us): (&u64, &u64)| match covers.is_empty() {
+        let fits = |(&id, &at_us): (&u64, &Micros)| match covers.is_empty() {
             true => !is_synthetic_id(id),
             false => {
                 let at = covers.partition_point(|it| it.last < id);
@@ -107,7 +108,7 @@ pub fn encode(groups: &[Group]) -> Vec<u8> {
         );
         put_count(&mut out, trades.len());
         pack(&mut out, &trades.ids, u128::from);
-        pack(&mut out, &trades.times_us, u128::from);
+        pack(&mut out, &trades.times_us, |it| it.0.into());
         pack(&mut out, &trades.prices, i128::cast_unsigned);
         pack(&mut out, &trades.quantities, i128::cast_unsigned);
         pack(&mut out, &trades.takers, |taker| taker as u128);
@@ -204,7 +205,7 @@ impl<'a> BatchReader<'a> {
     fn trade_columns(&mut self, rows: usize) -> Result<TradeColumns, Malformed> {
         Ok(TradeColumns {
             ids: unpack(self, rows, "id", |it| it.try_into().ok())?,
-            times_us: unpack(self, rows, "time", |it| it.try_into().ok())?,
+            times_us: unpack(self, rows, "time", |it| it.try_into().ok().map(Micros))?,
             prices: unpack(self, rows, "price", |it| it.try_into().ok())?,
             quantities: unpack(self, rows, "quantity", |it| it.try_into().ok())?,
             takers: unpack(self, rows, "taker", taker_of)?,

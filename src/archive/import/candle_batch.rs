@@ -13,6 +13,7 @@ use crate::import::batch::{BatchReader, Malformed, put_count, put_name};
 use crate::import::source::VenueName;
 use crate::interval::Interval;
 use crate::tables::candles::{CandleOrigin, TableCandle};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::WallTime;
 use std::borrow::Cow;
@@ -37,7 +38,7 @@ pub struct CandleGroup {
     pub symbol: Symbol,
     pub interval: Interval,
     /// The times, in microseconds and in order, for which the source has no candle other than `rows`.
-    pub covers: Vec<Range<u64>>,
+    pub covers: Vec<Range<Micros>>,
     pub rows: Vec<TableCandle>,
 }
 
@@ -84,13 +85,13 @@ impl CandleGroup {
     }
 
     /// Checks the covered times and every row.
-    pub fn validate(&self, now_us: u64) -> Result<(), InvalidCandles> {
+    pub fn validate(&self, now_us: Micros) -> Result<(), InvalidCandles> {
         let Self { venue, symbol, interval, covers, rows } = self;
         if VenueName::parse_canonical(venue).is_none() {
             return Err(InvalidCandles::Venue(self.source()));
         }
         let invalid = |row: &TableCandle, fault| {
-            let at = WallTime(row.open_us / 1000);
+            let at = row.open_us.wall();
             InvalidCandles::Row { name: self.source(), interval: *interval, at, fault }
         };
         for row in rows {
@@ -117,7 +118,7 @@ impl CandleGroup {
 pub fn check_candle(
     candle: &TableCandle,
     interval: Interval,
-    now_us: u64,
+    now_us: Micros,
 ) -> Result<(), CandleFault> {
     let TableCandle { open_us, open, high, low, close, volume, .. } = *candle;
     let (quote_volume, taker_buy_volume) =
@@ -144,10 +145,10 @@ pub fn encode(groups: &[CandleGroup]) -> Vec<u8> {
             put_name(&mut out, name);
         }
         put_count(&mut out, covers.len());
-        out.extend(covers.iter().flat_map(|it| [it.start, it.end]).flat_map(u64::to_le_bytes));
+        out.extend(covers.iter().flat_map(|it| [it.start.0, it.end.0]).flat_map(u64::to_le_bytes));
         put_count(&mut out, rows.len());
         for row in rows {
-            out.extend(row.open_us.to_le_bytes());
+            out.extend(row.open_us.0.to_le_bytes());
             for number in [row.open, row.high, row.low, row.close, row.volume] {
                 out.extend(number.to_le_bytes());
             }
@@ -182,7 +183,7 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<CandleGroup>, Malformed> {
             return Err(Malformed("number of groups"));
         }
         let covers = (0..reader.count("times", 16)?)
-            .map(|_| Ok(reader.number("times")?..reader.number("times")?))
+            .map(|_| Ok(Micros(reader.number("times")?)..Micros(reader.number("times")?)))
             .collect::<Result<_, Malformed>>()?;
         let (count, name) = (reader.count("rows", ROW_BYTES_MIN)?, venue_name(venue.as_str()));
         all_rows += count;
@@ -201,7 +202,7 @@ fn read_row(
     venue: Cow<'static, str>,
     symbol: Symbol,
 ) -> Result<TableCandle, Malformed> {
-    let open_us = reader.number("time")?;
+    let open_us = Micros(reader.number("time")?);
     let (open, high) = (reader.decimal("open")?, reader.decimal("high")?);
     let (low, close) = (reader.decimal("low")?, reader.decimal("close")?);
     let (volume, [present]) = (reader.decimal("volume")?, reader.bytes("row")?);

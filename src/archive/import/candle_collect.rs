@@ -7,6 +7,7 @@ use super::candle_rows::{CandleRow, CandleState};
 use super::{ImportError, ImportOptions};
 use crate::import::candle_batch::{CandleGroup, ROWS_MAX};
 use crate::interval::Interval;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::WallTime;
 use serde::Serialize;
@@ -15,9 +16,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// A hole up to this long is quiet in any market.
-const SHORT_HOLE_US: u64 = 5 * 60_000_000;
+const SHORT_HOLE_US: Micros = Micros::mins(5);
 /// A longer hole is never taken for a quiet market.
-const LONG_HOLE_US: u64 = 7 * 24 * 3_600_000_000;
+const LONG_HOLE_US: Micros = Micros::days(7);
 /// The number of rows on each side of a hole that show how often the market is quiet.
 const NEIGHBOURS: usize = 100;
 /// The number of holes among these rows that are not counted, because they may be outages too.
@@ -72,7 +73,7 @@ struct Entry {
 }
 
 impl Entry {
-    fn times(&self) -> Range<u64> {
+    fn times(&self) -> Range<Micros> {
         self.row.candle.open_us..self.row.candle.open_us + self.row.interval.micros()
     }
 }
@@ -139,7 +140,7 @@ impl CandleCollector {
         buffered.sort_by_key(|it| it.row.candle.open_us);
         let mut kept: Vec<Entry> = Vec::with_capacity(buffered.len());
         for entry in buffered {
-            let (row, at) = (&entry.row, WallTime(entry.row.candle.open_us / 1000));
+            let (row, at) = (&entry.row, entry.row.candle.open_us.wall());
             let edges = series.edges.iter().flat_map(|(oldest, newest)| [oldest, newest]);
             let Some(earlier) = edges.chain(kept.last()).find(|it| it.times() == entry.times())
             else {
@@ -187,8 +188,8 @@ impl CandleCollector {
         let is_known = |it: &&Entry| it.row.state != CandleState::Blank || it.is_disputed;
         let chain: Vec<&Entry> =
             before.into_iter().chain(&rows).chain(after).filter(is_known).collect();
-        let start_us = before.map_or(0, |it| it.times().end);
-        let end_us = after.map_or(u64::MAX, |it| it.times().start);
+        let start_us = before.map_or(Micros::ZERO, |it| it.times().end);
+        let end_us = after.map_or(Micros::MAX, |it| it.times().start);
         let mut covers = self.covers(&chain, interval);
         covers.iter_mut().for_each(|it| *it = it.start.max(start_us)..it.end.min(end_us));
         covers.retain(|it| !it.is_empty());
@@ -200,10 +201,10 @@ impl CandleCollector {
     }
 
     /// Returns the times of the rows in `chain`, joined across quiet holes.
-    fn covers(&mut self, chain: &[&Entry], interval: Interval) -> Vec<Range<u64>> {
-        let holes: Vec<Range<u64>> =
+    fn covers(&mut self, chain: &[&Entry], interval: Interval) -> Vec<Range<Micros>> {
+        let holes: Vec<Range<Micros>> =
             chain.windows(2).map(|two| two[0].times().end..two[1].times().start).collect();
-        let mut covers: Vec<Range<u64>> = Vec::new();
+        let mut covers: Vec<Range<Micros>> = Vec::new();
         for (index, entry) in chain.iter().enumerate().filter(|(_, it)| !it.is_disputed) {
             let Some(cover) = covers.last_mut() else {
                 covers.push(entry.times());
@@ -228,8 +229,8 @@ impl CandleCollector {
 }
 
 impl CandleOmissions {
-    fn add_hole(&mut self, hole_us: &Range<u64>) {
-        let hole = WallTime(hole_us.start / 1000)..WallTime(hole_us.end / 1000);
+    fn add_hole(&mut self, hole_us: &Range<Micros>) {
+        let hole = hole_us.start.wall()..hole_us.end.wall();
         self.holes += 1;
         self.longest_hole = self
             .longest_hole
@@ -241,7 +242,7 @@ impl CandleOmissions {
 }
 
 /// Returns whether a hole is a quiet market. `around` are the possibly empty spans between the rows near it.
-fn is_quiet(hole: &Range<u64>, around: &[Range<u64>], interval: Interval) -> bool {
+fn is_quiet(hole: &Range<Micros>, around: &[Range<Micros>], interval: Interval) -> bool {
     let length_us = hole.end - hole.start;
     if length_us <= SHORT_HOLE_US || length_us > LONG_HOLE_US {
         return length_us <= SHORT_HOLE_US;

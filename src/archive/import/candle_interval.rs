@@ -2,10 +2,10 @@
 
 use super::{ImportError, ImportErrorKind, quoted};
 use crate::interval::Interval;
+use cryptorun_core::types::market_time::Micros;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-const SECOND_US: u64 = 1_000_000;
 /// The units of a period, longest first, with their names and their lengths in seconds. A month has its least length.
 const UNITS: [(&[&str], u64); 6] = [
     (&["mo", "mon", "month", "months"], 28 * 86_400),
@@ -25,7 +25,7 @@ const REGULAR_SPACINGS_MIN: usize = 5;
 
 /// The length of a candle in microseconds, which need not be a supported [`Interval`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Period(u64);
+pub(super) struct Period(Micros);
 
 impl Period {
     /// Parses a number with a unit, such as `5m`, `60min` or `1D`.
@@ -35,7 +35,7 @@ impl Period {
         let unit = if word == "1M" { "mo".to_owned() } else { unit.trim().to_ascii_lowercase() };
         let (_, seconds) = UNITS.into_iter().find(|(names, _)| names.contains(&unit.as_str()))?;
         let count = count.parse::<u16>().ok().filter(|it| *it > 0)?;
-        Some(Self(u64::from(count) * seconds * SECOND_US))
+        Some(Self(u64::from(count) * seconds * Micros::SECOND))
     }
 
     pub fn interval(self) -> Result<Interval, ImportError> {
@@ -51,9 +51,11 @@ impl Period {
 impl fmt::Display for Period {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let unit =
-            UNITS.into_iter().find(|(_, seconds)| self.0.is_multiple_of(seconds * SECOND_US));
+            UNITS.into_iter().find(|(_, seconds)| self.0.is_multiple_of(seconds * Micros::SECOND));
         match unit {
-            Some((names, seconds)) => write!(f, "{}{}", self.0 / (seconds * SECOND_US), names[0]),
+            Some((names, seconds)) => {
+                write!(f, "{}{}", self.0 / (seconds * Micros::SECOND), names[0])
+            }
             None => write!(f, "{}µs", self.0),
         }
     }
@@ -73,7 +75,7 @@ pub(super) fn split_name(name: &str) -> (String, Option<Period>) {
                 let is_placed =
                     is_last && index == 1 && before.ends_with('_') || before.ends_with(", ");
                 (is_placed && BARE_MINUTES.contains(&minutes))
-                    .then(|| Period(minutes * 60 * SECOND_US))
+                    .then(|| Period(minutes * 60 * Micros::SECOND))
             }
             // CryptoDataDownload's names end in `_d` or `_minute`.
             ("minute" | "hour" | "day" | "d", _) if is_last => Period::parse(&format!("1{word}")),
@@ -94,19 +96,19 @@ pub(super) fn split_name(name: &str) -> (String, Option<Period>) {
 pub(super) fn choose(
     given: Option<Interval>,
     file_name: &str,
-    times_us: &[u64],
-    lengths_us: &[u64],
+    times_us: &[Micros],
+    lengths_us: &[Micros],
 ) -> Result<(Interval, &'static str), ImportError> {
     let given = given.map(|it| Period(it.micros()));
     let named = split_name(file_name).1;
-    let lengths = lengths_us.iter().map(|it| it.next_multiple_of(SECOND_US));
+    let lengths = lengths_us.iter().map(|it| it.next_multiple_of(Micros::SECOND));
     // Binance closes a candle early when trading stops, so a few close times do not overrule a name.
     let lengths_min = if given.or(named).is_some() { SPACINGS_MIN } else { 1 };
     let is_usual =
         |(_, count): &(Period, usize)| *count >= lengths_min && count * 2 > lengths_us.len();
     let length = most_common(lengths).filter(is_usual).map(|it| it.0);
     let distinct = Vec::from_iter(BTreeSet::from_iter(times_us));
-    let distances: Vec<u64> = distinct.windows(2).map(|two| two[1] - two[0]).collect();
+    let distances: Vec<Micros> = distinct.windows(2).map(|two| *two[1] - *two[0]).collect();
     let spacing =
         most_common(distances.iter().copied()).filter(|(_, count)| *count >= SPACINGS_MIN);
     let is_multiple = |period: Period| distances.iter().all(|it| it.is_multiple_of(period.0));
@@ -161,9 +163,11 @@ pub(super) fn choose(
 }
 
 /// Returns the most common length with its count; of equally common ones, the shortest.
-fn most_common(lengths_us: impl Iterator<Item = u64>) -> Option<(Period, usize)> {
+fn most_common(lengths_us: impl Iterator<Item = Micros>) -> Option<(Period, usize)> {
     let mut counts = BTreeMap::<Period, usize>::new();
-    lengths_us.filter(|it| *it > 0).for_each(|it| *counts.entry(Period(it)).or_default() += 1);
+    lengths_us
+        .filter(|it| *it > Micros::ZERO)
+        .for_each(|it| *counts.entry(Period(it)).or_default() += 1);
     counts.into_iter().rev().max_by_key(|(_, count)| *count)
 }
 

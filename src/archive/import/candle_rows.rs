@@ -12,9 +12,9 @@ use crate::file::SCALE;
 use crate::import::candle_batch::check_candle;
 use crate::interval::Interval;
 use crate::tables::candles::{CandleOrigin, TableCandle};
+use cryptorun_core::types::market_time::Micros;
 use std::collections::BTreeSet;
 
-const SECOND_US: u64 = 1_000_000;
 /// How programs write a missing value, in any letter case.
 const BLANK_CELLS: [&str; 7] = ["", "nan", "null", "none", "na", "n/a", "#n/a"];
 /// A file is rejected once this many of its rows, and more than half of them, begin inside an interval.
@@ -49,8 +49,8 @@ pub struct CandleReader<'a> {
 struct CandleParser {
     /// The interval of all rows and where it was found; `None` if a column gives each row's interval.
     interval: Option<(Interval, &'static str)>,
-    now_us: u64,
-    saved_us: Option<u64>,
+    now_us: Micros,
+    saved_us: Option<Micros>,
     /// Whether most of the first rows begin inside an interval.
     is_sample_unaligned: bool,
     rows: u64,
@@ -59,13 +59,13 @@ struct CandleParser {
 
 impl<'a> CandleReader<'a> {
     /// Finds the interval of a table of candles, whose file was last written at `saved_us`.
-    pub fn new(mut table: ImportTable<'a>, saved_us: Option<u64>) -> Result<Self, ImportError> {
+    pub fn new(mut table: ImportTable<'a>, saved_us: Option<Micros>) -> Result<Self, ImportError> {
         let time_role = table.time_role();
         let times = table.sample_times(time_role);
         if times.is_empty() {
             return Err(ImportError::empty_file());
         }
-        let times_us: Vec<u64> = times.iter().flatten().copied().collect();
+        let times_us: Vec<Micros> = times.iter().flatten().copied().collect();
         // The cause, such as a missing zone, is more helpful than the lack of an interval.
         if times_us.is_empty()
             && let Some(Err(mut error)) = table.next_row(|row, _| row.time(time_role))
@@ -90,8 +90,10 @@ impl<'a> CandleReader<'a> {
                 distinct.iter().filter(|at| start_of(**at, time_role, interval).is_none());
             unaligned.count() * 2 > distinct.len()
         });
-        let now_us =
-            table.options.latest_us.map_or(u64::MAX, |it| it.saturating_sub(FUTURE_TOLERANCE_US));
+        let now_us = table
+            .options
+            .latest_us
+            .map_or(Micros::MAX, |it| it.saturating_sub(FUTURE_TOLERANCE_US));
         let parser = CandleParser {
             interval,
             now_us,
@@ -165,7 +167,7 @@ impl CandleParser {
         row: &mut ImportTable<'_>,
         interval: Interval,
         line: u64,
-    ) -> Result<u64, ImportError> {
+    ) -> Result<Micros, ImportError> {
         let role = row.time_role();
         let at_us = row.time(role)?;
         self.rows += 1;
@@ -201,12 +203,12 @@ impl CandleParser {
 
 /// Returns the start of the candle that has this open or close time, or `None` if there is none. A close time is the
 /// start of the next candle, or up to a second earlier.
-fn start_of(at_us: u64, role: ColumnRole, interval: Interval) -> Option<u64> {
+fn start_of(at_us: Micros, role: ColumnRole, interval: Interval) -> Option<Micros> {
     if role == ColumnRole::Time {
         return Some(at_us).filter(|at| interval.floor(*at) == *at);
     }
     let end_us = interval.ceil(at_us);
-    end_us.checked_sub(interval.micros()).filter(|_| end_us - at_us <= SECOND_US)
+    end_us.checked_sub(interval.micros()).filter(|_| end_us - at_us <= Micros::SECOND)
 }
 
 fn interval_in_column(row: &ImportTable<'_>) -> Result<Interval, ImportError> {

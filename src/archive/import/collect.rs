@@ -6,6 +6,7 @@ use super::batch::{Group, ROWS_MAX};
 use super::source::VenueName;
 use crate::tables::trades::synthetic_ids::synthetic_id_at;
 use crate::tables::trades::{TableTrade, TradeColumns, id_spans};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::IdSpan;
@@ -13,9 +14,8 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::mem::{replace, take};
 
-const SECOND_US: u64 = 1_000_000;
 /// How far out of time order a file's rows may be. Programs that record trades write them in order of arrival.
-const REORDER_WINDOW_US: u64 = 60 * SECOND_US;
+const REORDER_WINDOW_US: Micros = Micros::MINUTE;
 /// The maximum number of rows that are buffered for reordering.
 const BUFFERED_ROWS_MAX: usize = 10 * ROWS_MAX;
 /// The maximum number of ranges of consecutive trade ids. It is limited because the table's log entry lists every
@@ -57,31 +57,32 @@ enum RowOrder {
 #[derive(Default)]
 struct OrderDetector {
     /// The time of the first row that contradicts oldest-first order, and of the first that contradicts newest-first.
-    first_out_of_order_us: [Option<u64>; 2],
+    first_out_of_order_us: [Option<Micros>; 2],
 }
 
 /// The time range of one source's rows read so far, and how closely those rows are spaced.
 struct SourceTimes {
-    oldest_us: u64,
-    newest_us: u64,
+    oldest_us: Micros,
+    newest_us: Micros,
     /// For each entry of [`DENSITY_LIMITS`], a reference time and the number of consecutive rows within that entry's
     /// time span of the reference time.
-    densities: [(u64, usize); 2],
+    densities: [(Micros, usize); 2],
 }
 
 /// Pairs of a time span and the maximum number of rows that a [`Collector`] accepts within it.
-const DENSITY_LIMITS: [(u64, usize); 2] =
-    [(SECOND_US, ROWS_MAX), (REORDER_WINDOW_US, BUFFERED_ROWS_MAX)];
+const DENSITY_LIMITS: [(Micros, usize); 2] =
+    [(Micros::SECOND, ROWS_MAX), (REORDER_WINDOW_US, BUFFERED_ROWS_MAX)];
 
 impl OrderDetector {
     /// Adds a row, and fails as soon as the file cannot be imported.
-    fn add(&mut self, of_source: &mut SourceTimes, at: u64) -> Result<(), CollectError> {
+    fn add(&mut self, of_source: &mut SourceTimes, at: Micros) -> Result<(), CollectError> {
         let SourceTimes { oldest_us: oldest, newest_us: newest, densities } = of_source;
         for ((near, rows), (span, most)) in densities.iter_mut().zip(DENSITY_LIMITS) {
-            let distance = (at / SECOND_US).abs_diff(*near / SECOND_US);
-            (*near, *rows) = if distance < span / SECOND_US { (*near, *rows + 1) } else { (at, 1) };
+            let distance = (at / Micros::SECOND).abs_diff(*near / Micros::SECOND);
+            (*near, *rows) =
+                if distance < span / Micros::SECOND { (*near, *rows + 1) } else { (at, 1) };
             if *rows > most {
-                return Err(CollectError::TooDense { at: WallTime(at / 1000) });
+                return Err(CollectError::TooDense { at: at.wall() });
             }
         }
         (*oldest, *newest) = (at.min(*oldest), at.max(*newest));
@@ -93,7 +94,7 @@ impl OrderDetector {
             before.get_or_insert(at);
         }
         match self.first_out_of_order_us {
-            [Some(at), Some(_)] => Err(CollectError::OutOfOrder { at: WallTime(at / 1000) }),
+            [Some(at), Some(_)] => Err(CollectError::OutOfOrder { at: at.wall() }),
             _ => Ok(()),
         }
     }
@@ -116,8 +117,8 @@ pub struct IdRuns(BTreeMap<String, Vec<IdRun>>);
 #[derive(Clone, Copy)]
 struct IdRun {
     ids: IdSpan,
-    first_us: u64,
-    last_us: u64,
+    first_us: Micros,
+    last_us: Micros,
 }
 
 impl IdRuns {
@@ -127,7 +128,7 @@ impl IdRuns {
         for ids in id_spans(group.trades.ids()) {
             let times = times_us.by_ref().take((ids.last - ids.first) as usize + 1);
             let (first_us, last_us) =
-                times.fold((u64::MAX, 0), |(a, b), it| (a.min(it), b.max(it)));
+                times.fold((Micros::MAX, Micros::ZERO), |(a, b), it| (a.min(it), b.max(it)));
             runs.push(IdRun { ids, first_us, last_us });
         }
     }
@@ -138,7 +139,8 @@ impl IdRuns {
             let mut furthest: Option<IdRun> = None;
             for run in runs.iter() {
                 let is_apart = |it: &IdRun| {
-                    it.last_us + SECOND_US < run.first_us || run.last_us + SECOND_US < it.first_us
+                    it.last_us + Micros::SECOND < run.first_us
+                        || run.last_us + Micros::SECOND < it.first_us
                 };
                 if furthest.is_some_and(|it| it.ids.last >= run.ids.first && is_apart(&it)) {
                     let (source_name, id) = (source.clone(), run.ids.first);
@@ -185,10 +187,10 @@ impl Collector {
     /// Adds a row, and returns groups once enough rows are buffered. Fails as soon as the file cannot be imported.
     pub fn add(&mut self, trade: &TableTrade) -> Result<Vec<Group>, CollectError> {
         self.select_buffer(trade);
-        let (buffer, at) = (&mut self.buffers[self.current], WallTime(trade.at_us / 1000));
+        let (buffer, at) = (&mut self.buffers[self.current], trade.at_us.wall());
         if let Some(detector) = &mut self.order_detector {
             detector.add(&mut buffer.times, trade.at_us)?;
-            let second = trade.at_us / SECOND_US;
+            let second = trade.at_us / Micros::SECOND;
             let is_late = |sent: u64| match detector.order() {
                 Some(RowOrder::NewestFirst) => second >= sent,
                 _ => second <= sent,
@@ -267,11 +269,13 @@ fn add_groups(
     let group_of = |trades| Group::of(&VenueName::parse_canonical(venue)?, symbol, trades);
     while let Some(&beyond_us) = trades.times_us.get(ROWS_MAX) {
         let count = match has_synthetic_ids {
-            true => trades.times_us.partition_point(|it| it / SECOND_US < beyond_us / SECOND_US),
+            true => trades
+                .times_us
+                .partition_point(|it| it / Micros::SECOND < beyond_us / Micros::SECOND),
             false => ROWS_MAX,
         };
         if count == 0 {
-            return Err(CollectError::TooDense { at: WallTime(beyond_us / 1000) });
+            return Err(CollectError::TooDense { at: beyond_us.wall() });
         }
         let rest = trades.split_off(count);
         groups.extend(group_of(replace(&mut trades, rest)));
@@ -312,13 +316,14 @@ impl SourceBuffer {
                 rows.sort_by_key(|trade| trade.at_us);
             });
         }
-        let (times_us, second_of) = (&self.trades.times_us, |at_us: &u64| at_us / SECOND_US);
+        let (times_us, second_of) =
+            (&self.trades.times_us, |at_us: &Micros| at_us / Micros::SECOND);
         let Some((oldest, newest)) =
             times_us.first().map(second_of).zip(times_us.last().map(second_of))
         else {
             return TradeColumns::default();
         };
-        let late = REORDER_WINDOW_US / SECOND_US;
+        let late = REORDER_WINDOW_US / Micros::SECOND;
         let mut ready = match order {
             _ if is_end => take(&mut self.trades),
             RowOrder::OldestFirst => {
@@ -354,11 +359,10 @@ mod tests {
     use crate::tables::trades::tests::trade;
     use proptest::prelude::*;
 
-    const START_US: u64 = 1_700_000_000_000_000;
-    const DAY_US: u64 = 86_400 * SECOND_US;
+    const START_US: Micros = Micros::secs(1700000000);
 
-    fn at(at_us: u64) -> TableTrade {
-        TableTrade { id: 0, at_us, quantity: i128::from(at_us), ..trade(0) }
+    fn at(at_us: Micros) -> TableTrade {
+        TableTrade { id: 0, at_us, quantity: i128::from(at_us.0), ..trade(0) }
     }
 
     fn collect_groups(has_ids: bool, trades: &[TableTrade]) -> Result<Vec<Group>, CollectError> {
@@ -394,21 +398,21 @@ mod tests {
         runs.add(&day);
         runs.add(&day);
         assert_eq!(runs.check(), Ok(()), "the same file twice");
-        day.trades.times_us.iter_mut().for_each(|at_us| *at_us += DAY_US);
+        day.trades.times_us.iter_mut().for_each(|at_us| *at_us += Micros::DAY);
         runs.add(&day);
         assert!(matches!(runs.check(), Err(CollectError::SameId { id: 1, .. })));
     }
 
     #[test]
     fn endless_equal_rows_are_refused_early() {
-        let refused_at = |apart_us: u64| {
+        let refused_at = |apart_us: Micros| {
             let mut collector = Collector::new(false);
             (0..2 * BUFFERED_ROWS_MAX)
                 .find(|n| collector.add(&at(START_US + *n as u64 % 2 * apart_us)).is_err())
         };
-        assert_eq!(refused_at(0), Some(ROWS_MAX));
-        assert_eq!(refused_at(30 * SECOND_US), Some(BUFFERED_ROWS_MAX));
-        assert_eq!(refused_at(DAY_US), Some(2));
+        assert_eq!(refused_at(Micros::ZERO), Some(ROWS_MAX));
+        assert_eq!(refused_at(30 * Micros::SECOND), Some(BUFFERED_ROWS_MAX));
+        assert_eq!(refused_at(Micros::DAY), Some(2));
         let numbered = vec![trade(1); ROWS_MAX];
         assert!(matches!(collect_groups(true, &numbered), Err(CollectError::Repetitive { .. })));
     }
@@ -416,10 +420,10 @@ mod tests {
     #[test]
     fn a_second_is_never_split_between_groups() {
         let mut rows: Vec<TableTrade> =
-            (0..2 * ROWS_MAX as u64).map(|it| at(START_US + it / 7_000 * SECOND_US)).collect();
+            (0..2 * ROWS_MAX as u64).map(|it| at(START_US + it / 7_000 * Micros::SECOND)).collect();
         let groups = collect_groups(false, &rows).unwrap();
         assert!(groups.len() > 2 && groups[..2].iter().all(|it| it.trades.len() % 7_000 == 0));
-        rows.iter_mut().zip(0..).for_each(|(row, n)| row.at_us = START_US + n * 1_000);
+        rows.iter_mut().zip(0..).for_each(|(row, n)| row.at_us = START_US + Micros(n * 1_000));
         rows.push(at(START_US));
         let unordered = collect_groups(false, &rows);
         assert!(matches!(unordered, Err(CollectError::OutOfOrder { .. })));
@@ -433,7 +437,7 @@ mod tests {
         ) {
             let mut now = START_US;
             let times: Vec<TableTrade> = steps.iter().enumerate().map(|(n, step)| {
-                now += step * second;
+                now += Micros(step * second);
                 TableTrade { quantity: n as i128, ..at(now) }
             }).collect();
             let sent = |trades: &[TableTrade], enough| {

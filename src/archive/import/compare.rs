@@ -5,20 +5,19 @@
 
 use crate::tables::trades::synthetic_ids::{is_synthetic_id, synthetic_id_at};
 use crate::tables::trades::{Taker, TradeColumns, TradeValues};
-use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::wire::{IdSpan, ImportedRows};
 use std::collections::{BTreeMap, BTreeSet};
 
-const SECOND_US: u64 = 1_000_000;
 /// The caller must pass to [`NearbyTrades`] every stored trade within this margin around a batch's time range.
-pub const MARGIN_US: u64 = 60 * SECOND_US;
+pub const MARGIN_US: Micros = Micros::MINUTE;
 /// If two stored trades without venue ids are less than this far apart, the time between them counts as already
 /// imported.
-const COVERAGE_GAP_US: u64 = 3_600 * SECOND_US;
+const COVERAGE_GAP_US: Micros = Micros::HOUR;
 /// In a quiet market, a pause of up to this many mean gaps between a file's rows is taken to have had no trades. This
 /// also limits the number of id ranges that a batch adds.
 const QUIET_GAPS_MAX: u64 = 20;
-const QUIET_GAP_MAX_US: u64 = 7 * 24 * 3_600 * SECOND_US;
+const QUIET_GAP_MAX_US: Micros = Micros::days(7);
 /// Trades whose ids differ by at most this much may have slightly out-of-order times without being a conflict.
 const REORDERED_ID_DISTANCE_MAX: u64 = 1_000;
 
@@ -31,7 +30,7 @@ pub struct TableIds<'a> {
     /// The highest id of the table, if the current import stored it for a row without a venue id.
     pub continues_after: Option<u64>,
     /// From this time on, the live feed supplies the trades.
-    pub live_from_us: Option<u64>,
+    pub live_from_us: Option<Micros>,
 }
 
 pub struct ImportComparison {
@@ -54,7 +53,7 @@ enum RowClass {
 /// Selects the stored trades that imported rows must be compared with: those within a second of a row, and the nearest
 /// stored trade before and after each row.
 pub struct NearbyTrades {
-    row_times_us: Vec<u64>,
+    row_times_us: Vec<Micros>,
     kept: Vec<TradeValues>,
     /// The last trade passed to `offer`, if that trade was not kept. `place` is the index at which that trade's time
     /// would be inserted into `row_times_us`.
@@ -74,7 +73,7 @@ impl NearbyTrades {
         let place = self.row_times_us.partition_point(|at| *at < stored.at_us);
         let around =
             &self.row_times_us[place.saturating_sub(1)..self.row_times_us.len().min(place + 1)];
-        let is_near = around.iter().any(|at| at.abs_diff(stored.at_us) <= SECOND_US);
+        let is_near = around.iter().any(|at| at.abs_diff(stored.at_us) <= Micros::SECOND);
         if self.place.replace(place) != Some(place) || is_near {
             self.kept.extend(self.previous.take());
             self.kept.push(stored);
@@ -97,11 +96,11 @@ impl NearbyTrades {
 /// The stored trades, indexed by id and by time.
 struct StoredTrades {
     /// The coarser of the time precisions of the imported rows and the stored trades.
-    time_precision_us: u64,
+    time_precision_us: Micros,
     /// The trades with venue ids, sorted by id.
     with_venue_ids: Vec<TradeValues>,
     with_synthetic_ids: Vec<TradeValues>,
-    venue_ids_by_time: Vec<(u64, u64)>,
+    venue_ids_by_time: Vec<(Micros, u64)>,
     /// The stored trades that no imported row has matched yet. The key is time, price and quantity; the value lists
     /// each trade's taker side and id.
     unmatched: BTreeMap<(u64, i128, i128), Vec<(Taker, u64)>>,
@@ -116,7 +115,8 @@ pub fn compare(
 ) -> ImportComparison {
     rows.sort_by_id();
     let has_ids = rows.ids().first().is_some_and(|id| !is_synthetic_id(*id));
-    let id_gap_max = synthetic_id_at(recorded_gap_max_us(rows.times_us())) - synthetic_id_at(0);
+    let id_gap_max =
+        synthetic_id_at(recorded_gap_max_us(rows.times_us())) - synthetic_id_at(Micros::ZERO);
     let mut stored = StoredTrades::new(stored, &rows, has_ids);
     let matched: Vec<bool> = rows.iter().map(|row| stored.take_equal(&row)).collect();
     let taken: BTreeSet<u64> = stored.with_synthetic_ids.iter().map(|it| it.id).collect();
@@ -140,7 +140,7 @@ pub fn compare(
         match verdict {
             RowClass::Known => counts.known += 1,
             RowClass::Overlapping => {
-                let at = WallTime(row.at_us / 1000);
+                let at = row.at_us.wall();
                 counts.overlapping += 1;
                 counts.overlapping_from =
                     Some(counts.overlapping_from.map_or(at, |from| from.min(at)));
@@ -183,9 +183,9 @@ pub fn compare(
 }
 
 /// Returns the gap between rows without ids from which on the time between them counts as not recorded.
-fn recorded_gap_max_us(times_us: &[u64]) -> u64 {
+fn recorded_gap_max_us(times_us: &[Micros]) -> Micros {
     let (count, times) = (times_us.len() as u64, times_us.first().zip(times_us.last()));
-    let mean_us = times.map_or(0, |(first, last)| last.saturating_sub(*first) / count);
+    let mean_us = times.map_or(Micros::ZERO, |(first, last)| last.saturating_sub(*first) / count);
     // With few rows, a single hole dominates the mean, and must still exceed the result.
     (mean_us * QUIET_GAPS_MAX.min(count / 2)).clamp(COVERAGE_GAP_US, QUIET_GAP_MAX_US)
 }
@@ -193,7 +193,7 @@ fn recorded_gap_max_us(times_us: &[u64]) -> u64 {
 impl StoredTrades {
     fn new(mut stored: Vec<TradeValues>, rows: &TradeColumns, has_ids: bool) -> Self {
         let time_precision_us = match stored.is_empty() {
-            true => 1,
+            true => Micros(1),
             false => time_precision(rows.times_us().iter())
                 .max(time_precision(stored.iter().map(|it| &it.at_us))),
         };
@@ -205,7 +205,7 @@ impl StoredTrades {
         }
         let with_synthetic_ids =
             stored.split_off(stored.partition_point(|it| !is_synthetic_id(it.id)));
-        let mut venue_ids_by_time: Vec<(u64, u64)> =
+        let mut venue_ids_by_time: Vec<(Micros, u64)> =
             stored.iter().map(|it| (it.at_us, it.id)).collect();
         venue_ids_by_time.sort_unstable();
         Self {
@@ -234,7 +234,7 @@ impl StoredTrades {
         let is_equal = found.map(|at| &self.with_venue_ids[at]).is_ok_and(|it| {
             (it.price, it.quantity) == (row.price, row.quantity)
                 && takers_match(it.taker, row.taker)
-                && it.at_us.abs_diff(row.at_us) < SECOND_US
+                && it.at_us.abs_diff(row.at_us) < Micros::SECOND
         });
         match is_equal {
             true => RowClass::Known,
@@ -273,13 +273,13 @@ impl StoredTrades {
         }
     }
 
-    fn classify_by_time(&self, row: &TradeValues, live_from_us: Option<u64>) -> RowClass {
+    fn classify_by_time(&self, row: &TradeValues, live_from_us: Option<Micros>) -> RowClass {
         let place = self.venue_ids_by_time.partition_point(|(at, _)| *at < row.at_us);
         let before = place.checked_sub(1).map(|at| self.venue_ids_by_time[at]);
         let after = self.venue_ids_by_time.get(place).copied();
         if before.zip(after).is_some_and(|(before, after)| before.1 + 1 == after.1)
             || [before, after].into_iter().flatten().any(|(at, _)| same_second(at, row.at_us))
-            || live_from_us.is_some_and(|from| row.at_us / SECOND_US >= from / SECOND_US)
+            || live_from_us.is_some_and(|from| row.at_us / Micros::SECOND >= from / Micros::SECOND)
         {
             return RowClass::Overlapping;
         }
@@ -289,7 +289,7 @@ impl StoredTrades {
         match same_time.any(|(_, others)| !others.is_empty()) {
             true => RowClass::Conflicting(format!(
                 "the row of {} differs from the trade of that time in the table",
-                WallTime(row.at_us / 1000)
+                row.at_us.wall()
             )),
             false => RowClass::New,
         }
@@ -297,13 +297,13 @@ impl StoredTrades {
 }
 
 /// Returns the largest unit (second, millisecond or microsecond) that divides all the trades' times.
-fn time_precision<'a>(times_us: impl Iterator<Item = &'a u64> + Clone) -> u64 {
-    let divides = |step: &u64| times_us.clone().all(|it| it.is_multiple_of(*step));
-    [SECOND_US, 1_000].into_iter().find(divides).unwrap_or(1)
+fn time_precision<'a>(times_us: impl Iterator<Item = &'a Micros> + Clone) -> Micros {
+    let divides = |step: &Micros| times_us.clone().all(|it| it.is_multiple_of(*step));
+    [Micros::SECOND, Micros(1_000)].into_iter().find(divides).unwrap_or(Micros(1))
 }
 
-fn same_second(one_us: u64, other_us: u64) -> bool {
-    one_us / SECOND_US == other_us / SECOND_US
+fn same_second(one_us: Micros, other_us: Micros) -> bool {
+    one_us / Micros::SECOND == other_us / Micros::SECOND
 }
 
 fn takers_match(one: Taker, other: Taker) -> bool {
@@ -315,14 +315,14 @@ mod tests {
     use super::*;
     use crate::tables::trades::tests::trade;
 
-    const START_US: u64 = 1_690_000_000_000_000;
+    const START_US: Micros = Micros::secs(1690000000);
 
     fn trade_with_id(id: u64, ms: u64, quantity: i128) -> TradeValues {
-        TradeValues { id, at_us: START_US + ms * 1_000, quantity, ..trade(0).into() }
+        TradeValues { id, at_us: START_US + Micros(ms * 1_000), quantity, ..trade(0).into() }
     }
 
     fn trade_without_id(ms: u64, quantity: i128) -> TradeValues {
-        trade_with_id(synthetic_id_at(START_US + ms * 1_000), ms, quantity)
+        trade_with_id(synthetic_id_at(START_US + Micros(ms * 1_000)), ms, quantity)
     }
 
     /// Returns the numbers of new, known, overlapping and conflicting rows.
@@ -372,7 +372,7 @@ mod tests {
                 TableIds { is_stored, is_from_this_import, continues_after, live_from_us: None };
             let hour = |id| {
                 (crate::tables::trades::synthetic_ids::synthetic_id_time(id) - START_US)
-                    / (3_600 * SECOND_US)
+                    / (3_600 * Micros::SECOND)
             };
             let ids = compare(String::new(), rows, Vec::new(), &table).ids;
             ids.iter().map(|it| (hour(it.first), hour(it.last))).collect::<Vec<_>>()

@@ -1,6 +1,7 @@
 //! Opens import files: plain or compressed text, Parquet, Feather, and the members of zip archives.
 
 use super::{ImportError, ImportOptions, instrument, json, quoted};
+use cryptorun_core::types::market_time::Micros;
 use encoding_rs_io::DecodeReaderBytes;
 use flate2::read::MultiGzDecoder;
 use std::fs::File;
@@ -25,7 +26,7 @@ pub struct ImportFile {
     /// because reading it for each of thousands of members would take minutes.
     member: Option<(ZipArchive<ReopenedFile>, usize)>,
     /// When the file or its archive was last written, in microseconds since 1970.
-    pub saved_us: Option<u64>,
+    pub saved_us: Option<Micros>,
     /// The name shown to users: the path as given, followed by the path inside the archive.
     pub name: String,
     /// The path inside the archive.
@@ -72,7 +73,7 @@ pub fn list_import_files(path: &Path) -> Result<Vec<ImportFile>, ImportError> {
         path: path.to_owned(),
         _copy: copy.clone(),
         member: None,
-        saved_us: saved.and_then(|it| u64::try_from(it.as_micros()).ok()),
+        saved_us: saved.map(Micros::from),
         name,
         path_in_archive: None,
     };

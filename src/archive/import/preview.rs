@@ -4,7 +4,7 @@ use crate::file::SCALE;
 use crate::tables::candles::TableCandle;
 use crate::tables::trades::TableTrade;
 use cryptorun_core::types::decimal::render;
-use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::market_time::Micros;
 use serde::Serialize;
 use std::fmt;
 
@@ -78,10 +78,10 @@ impl fmt::Display for RowPreview {
     }
 }
 
-fn time(at_us: u64) -> String {
-    let second = WallTime(at_us / 1_000_000 * 1_000).to_string();
-    match at_us % 1_000_000 {
-        0 => second,
+fn time(at_us: Micros) -> String {
+    let second = at_us.floor(Micros::SECOND).wall().to_string();
+    match at_us % Micros::SECOND {
+        Micros::ZERO => second,
         part => {
             let part = format!("{part:06}");
             format!("{}.{}Z", second.trim_end_matches('Z'), part.trim_end_matches('0'))
@@ -105,7 +105,7 @@ mod tests {
             (format_amount(5), format_amount(0)),
             ("0.000000000000000005".to_owned(), "0".to_owned())
         );
-        assert_eq!(time(1_767_323_045_000_000), "2026-01-02T03:04:05Z");
-        assert_eq!(time(1_767_323_045_012_300), "2026-01-02T03:04:05.0123Z");
+        assert_eq!(time(Micros(1_767_323_045_000_000)), "2026-01-02T03:04:05Z");
+        assert_eq!(time(Micros(1_767_323_045_012_300)), "2026-01-02T03:04:05.0123Z");
     }
 }

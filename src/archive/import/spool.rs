@@ -12,6 +12,7 @@ use crate::import::candle_batch::CandleGroup;
 use crate::interval::Interval;
 use crate::tables::external;
 use crate::tables::trades::id_spans;
+use cryptorun_core::types::market_time::Micros;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::marker::PhantomData;
@@ -27,7 +28,6 @@ const PIECES_MAX: usize = 1_000_000;
 const BATCH_PARTITIONS_MAX: usize = 200;
 /// The maximum number of ranges of ids or times per batch, because the table's log entry lists each.
 const BATCH_RANGES_MAX: usize = 10_000;
-const SECOND_US: u64 = 1_000_000;
 
 /// The rows of one source in a batch.
 pub trait SpooledGroup: Sized {
@@ -40,7 +40,7 @@ pub trait SpooledGroup: Sized {
     fn range_count(&self) -> usize;
     fn extent(&self) -> Extent;
     /// Splits the group, and returns each part with the start of its partition.
-    fn split_by_partition(self) -> Vec<(u64, Self)>;
+    fn split_by_partition(self) -> Vec<(Micros, Self)>;
     /// Returns whether `next`, which does not overlap this group, can be appended to it.
     fn accepts(&self, next: &Self) -> bool;
     fn append(&mut self, next: Self);
@@ -50,7 +50,7 @@ pub trait SpooledGroup: Sized {
 
 /// The times of a group, and its trade ids if the venue issued them.
 pub struct Extent {
-    times_us: Range<u64>,
+    times_us: Range<Micros>,
     ids: Option<RangeInclusive<u64>>,
 }
 
@@ -76,7 +76,7 @@ pub struct Spool<G> {
     bytes: u64,
     rows: usize,
     pieces: Vec<Piece>,
-    partitions: BTreeSet<u64>,
+    partitions: BTreeSet<Micros>,
     series: BTreeMap<String, Series>,
     kind: PhantomData<G>,
 }
@@ -92,9 +92,9 @@ struct Series {
 struct Piece {
     /// A group is in a later round than every earlier group that it overlaps.
     round: usize,
-    partition_us: u64,
+    partition_us: Micros,
     series: usize,
-    start_us: u64,
+    start_us: Micros,
     offset: u64,
     length: usize,
 }
@@ -103,7 +103,7 @@ struct BatchBuilder<G> {
     groups: BTreeMap<usize, G>,
     rows: usize,
     ranges: usize,
-    partitions: BTreeSet<u64>,
+    partitions: BTreeSet<Micros>,
 }
 
 impl<G> Default for Spool<G> {
@@ -243,13 +243,14 @@ impl SpooledGroup for Group {
     /// Returns whole seconds, because the writer compares rows without ids by the second.
     fn extent(&self) -> Extent {
         let (ids, times) = (self.trades.ids(), || self.trades.times_us().iter());
-        let second_of = |at_us: Option<&u64>| at_us.map_or(0, |it| it / SECOND_US * SECOND_US);
-        let times_us = second_of(times().min())..second_of(times().max()) + SECOND_US;
+        let second_of =
+            |at_us: Option<&Micros>| at_us.map_or(Micros::ZERO, |it| it.floor(Micros::SECOND));
+        let times_us = second_of(times().min())..second_of(times().max()) + Micros::SECOND;
         let edges = ids.first().zip(ids.last()).filter(|_| self.synthetic_id_ranges.is_empty());
         Extent { times_us, ids: edges.map(|(first, last)| *first..=*last) }
     }
 
-    fn split_by_partition(self) -> Vec<(u64, Self)> {
+    fn split_by_partition(self) -> Vec<(Micros, Self)> {
         let days = self.trades.split_by_period(Interval::Day.micros()).into_iter();
         days.filter_map(|(day_us, trades)| {
             Some((day_us, Self::of(&self.venue, &self.symbol, trades)?))
@@ -303,12 +304,16 @@ impl SpooledGroup for CandleGroup {
 
     fn extent(&self) -> Extent {
         let edges = self.covers.first().zip(self.covers.last());
-        Extent { times_us: edges.map_or(0..0, |(first, last)| first.start..last.end), ids: None }
+        Extent {
+            times_us: edges
+                .map_or(Micros::ZERO..Micros::ZERO, |(first, last)| first.start..last.end),
+            ids: None,
+        }
     }
 
-    fn split_by_partition(self) -> Vec<(u64, Self)> {
+    fn split_by_partition(self) -> Vec<(Micros, Self)> {
         let Self { venue, symbol, interval, covers, rows } = self;
-        let (mut parts, mut rows) = (Vec::<(u64, Self)>::new(), rows.into_iter().peekable());
+        let (mut parts, mut rows) = (Vec::<(Micros, Self)>::new(), rows.into_iter().peekable());
         for mut cover in covers {
             while !cover.is_empty() {
                 let month_us = external::partition_start(cover.start);

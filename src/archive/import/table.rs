@@ -11,6 +11,7 @@ use super::times::{TimeError, TimeParser, TimestampUnit};
 use super::volumes::{self, VolumeEvidence};
 use super::{ImportError, ImportOptions, candle_interval, instrument, quoted, trimmed};
 use crate::file::row_batch::venue_name;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::symbol::Symbol;
 use serde::Serialize;
 use std::borrow::Cow;
@@ -282,10 +283,10 @@ impl<'a> ImportTable<'a> {
     }
 
     /// Parses the time in a role's cell, together with the date if that has its own column.
-    pub(super) fn time(&mut self, role: ColumnRole) -> Result<u64, ImportError> {
+    pub(super) fn time(&mut self, role: ColumnRole) -> Result<Micros, ImportError> {
         let cell = |role: ColumnRole| self.cells[role as usize].as_deref();
         let text = with_date(cell(ColumnRole::Date), cell(role).unwrap_or(""));
-        self.time_parser.read(&text).map_err(|reason: TimeError| {
+        self.time_parser.read(&text).map(Micros).map_err(|reason: TimeError| {
             reason.hint().into_iter().fold(self.invalid_cell(role, reason), ImportError::hint)
         })
     }
@@ -296,10 +297,10 @@ impl<'a> ImportTable<'a> {
     }
 
     /// Returns a role's time in each of the first rows.
-    pub(super) fn sample_times(&mut self, role: ColumnRole) -> Vec<Option<u64>> {
+    pub(super) fn sample_times(&mut self, role: ColumnRole) -> Vec<Option<Micros>> {
         let time = |row: &Vec<String>| {
             let cell = |role| row.get(*self.columns.indexes.get(&role)?).map(String::as_str);
-            self.time_parser.read(&with_date(cell(ColumnRole::Date), cell(role)?)).ok()
+            self.time_parser.read(&with_date(cell(ColumnRole::Date), cell(role)?)).ok().map(Micros)
         };
         self.sample.iter().map(time).collect()
     }

@@ -14,7 +14,7 @@ use std::sync::atomic::AtomicU64;
 
 const ONE: i128 = 1_000_000_000_000_000_000;
 /// The time of the test trades, 2026-01-02T03:04:05Z, in microseconds since 1970.
-const TRADE_TIME_US: u64 = 1_767_323_045_000_000;
+const TRADE_TIME_US: Micros = Micros::secs(1767323045);
 
 fn options_for(source: &str) -> ImportOptions {
     let (venue, symbol) = source::parse_source_option(source).unwrap();
@@ -26,7 +26,7 @@ fn read(text: &str, name: &str, options: &ImportOptions) -> Result<Vec<TableTrad
     rows.map(|row| row.map(|ImportRow { trade, .. }| trade)).collect()
 }
 
-fn trade(id: u64, at_us: u64, price: i128, quantity: i128, taker: Taker) -> TableTrade {
+fn trade(id: u64, at_us: Micros, price: i128, quantity: i128, taker: Taker) -> TableTrade {
     let (venue, symbol) = ("kraken".into(), "BTC/USD".parse().unwrap());
     TableTrade { venue, symbol, id, at_us, price, quantity, taker }
 }
@@ -88,9 +88,9 @@ fn all_csv_dialects_give_the_same_trades() {
     let import_options =
         ImportOptions { zone: Some("UTC".parse().unwrap()), ..options_for("kraken:BTC/USD") };
     let wanted = vec![
-        trade(0, TRADE_TIME_US + 500_000, 452_811 * ONE / 10, ONE / 200, Taker::Buy),
-        trade(0, TRADE_TIME_US + 1_000_000, 45_280 * ONE, 12_345 * ONE / 10, Taker::Sell),
-        trade(0, TRADE_TIME_US + 2_000_000, 4_528_125 * ONE / 100, 2 * ONE, Taker::Unknown),
+        trade(0, TRADE_TIME_US + Micros(500_000), 452_811 * ONE / 10, ONE / 200, Taker::Buy),
+        trade(0, TRADE_TIME_US + Micros::SECOND, 45_280 * ONE, 12_345 * ONE / 10, Taker::Sell),
+        trade(0, TRADE_TIME_US + Micros::secs(2), 4_528_125 * ONE / 100, 2 * ONE, Taker::Unknown),
     ];
     for text in [
         form(",", "\n", "\"", false),

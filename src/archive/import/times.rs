@@ -187,7 +187,7 @@ impl TimeParser {
             zone: given.zone.clone(),
             day_order,
             // The close time of an unfinished candle is in the future, so the reader of candles does this check.
-            latest_us: latest_us.filter(|_| kind == RowKind::Trades),
+            latest_us: latest_us.filter(|_| kind == RowKind::Trades).map(u64::from),
             accepts_days: kind == RowKind::Candles,
             ..Self::default()
         }

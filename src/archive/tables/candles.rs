@@ -9,6 +9,7 @@ use crate::file::{
     put_texts,
 };
 use arrow_array::types::{Decimal128Type, Int32Type as ArrowInt32Type, Int64Type};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::symbol::Symbol;
 use parquet::data_type::{BoolType, Int32Type};
 use parquet::file::reader::ChunkReader;
@@ -76,7 +77,7 @@ pub struct TableCandle {
     pub venue: Cow<'static, str>,
     pub symbol: Symbol,
     /// The start of the interval, in microseconds since 1970.
-    pub open_us: u64,
+    pub open_us: Micros,
     pub open: i128,
     pub high: i128,
     pub low: i128,
@@ -97,7 +98,7 @@ pub struct TableCandle {
 
 impl TableCandle {
     /// Returns the table's sort key, without the revision.
-    pub fn sort_key(&self) -> (&str, &Symbol, u64) {
+    pub fn sort_key(&self) -> (&str, &Symbol, Micros) {
         (&self.venue, &self.symbol, self.open_us)
     }
 
@@ -189,7 +190,7 @@ pub(crate) fn read_values(rows: &RowBatch) -> Result<Vec<TableCandle>, FileError
     let candle = |row: usize| TableCandle {
         venue: venues[row].clone(),
         symbol: symbols[row].clone(),
-        open_us: times_us[row].cast_unsigned(),
+        open_us: Micros(times_us[row].cast_unsigned()),
         open: open[row],
         high: high[row],
         low: low[row],
@@ -218,7 +219,7 @@ mod tests {
         let candle = |minute: u64| TableCandle {
             venue: "kraken".into(),
             symbol: "BTC/USD".parse().unwrap(),
-            open_us: minute * 60_000_000,
+            open_us: Micros(minute * 60_000_000),
             open: 5,
             high: 9,
             low: 2,

@@ -17,6 +17,7 @@ use crate::file::{
 };
 use crate::interval::Interval;
 use crate::tables::candles::{self, CandleOrigin, TableCandle};
+use cryptorun_core::types::market_time::Micros;
 use parquet::data_type::Int64Type;
 use parquet::file::reader::ChunkReader;
 use parquet::file::writer::SerializedFileWriter;
@@ -67,12 +68,12 @@ pub struct Remainder {
     pub bytes: Vec<u8>,
     pub rows: u64,
     /// The open times of the earliest and the latest row, in microseconds.
-    pub first_us: u64,
-    pub last_us: u64,
+    pub first_us: Micros,
+    pub last_us: Micros,
 }
 
 /// Returns the start of the month, in UTC, that contains a time.
-pub fn partition_start(at_us: u64) -> u64 {
+pub fn partition_start(at_us: Micros) -> Micros {
     let day = Interval::Day.floor(at_us);
     let at = jiff::Timestamp::from_microsecond(day.cast_signed());
     let day_of_month = at.map_or(1, |at| jiff::tz::Offset::UTC.to_datetime(at).day());
@@ -148,7 +149,7 @@ pub fn filter<R: ChunkReader + Clone + 'static>(
 ) -> Result<Option<Remainder>, FileError> {
     Scanner::open(file.clone())?.ensure_known_columns(TABLE)?;
     let mut out = file::new_writer(Vec::new(), LAYOUT.schema()?, LAYOUT.increasing_columns)?;
-    let (mut rows, mut first_us, mut last_us) = (0, u64::MAX, 0);
+    let (mut rows, mut first_us, mut last_us) = (0, Micros::MAX, Micros::ZERO);
     read_row_groups(file, |mut part| {
         part.retain(&mut keep);
         for ExternalCandle { candle, .. } in &part {

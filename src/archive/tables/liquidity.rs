@@ -5,6 +5,7 @@ use crate::file::{
     self, ColumnType, FileError, Layout, put_longs, put_optional, put_texts, put_values,
 };
 use arrow_array::types::Float64Type;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::WallTime;
@@ -47,7 +48,7 @@ const BANDS: [&str; 3] = ["0_5", "1", "2"];
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Liquidity {
     /// The time of the sample, in microseconds since 1970.
-    pub at_us: u64,
+    pub at_us: Micros,
     /// The best ask minus the best bid, in basis points of the mid price.
     pub spread_bps: f64,
     /// The mean spread of the last 60 seconds; `None` if the book was verified in fewer than half of them.
@@ -127,7 +128,7 @@ impl HotLiquidity {
             region,
             venue,
             symbol,
-            at: sample.map(|it| WallTime(it.at_us / 1_000)),
+            at: sample.map(|it| it.at_us.wall()),
             spread_bps: sample.map(|it| it.spread_bps),
             spread_mean_bps: sample.and_then(|it| it.spread_mean_bps),
             bid_depth_0_5: half.map(|it| it.bid),
@@ -191,7 +192,8 @@ pub fn read<R: ChunkReader + Clone + 'static>(
                 BandDepth { bid: bids[row], ask: asks[row], bid_complete, ask_complete }
             });
             let (at_us, spread_bps) = (times_us[row].cast_unsigned(), spreads[row]);
-            let sample = Liquidity { at_us, spread_bps, spread_mean_bps: means[row], depths };
+            let sample =
+                Liquidity { at_us: Micros(at_us), spread_bps, spread_mean_bps: means[row], depths };
             (format!("{}:{}", venues[row], symbols[row]), sample)
         }));
     }
@@ -214,7 +216,7 @@ mod tests {
         });
         let spread_mean_bps = minute.is_multiple_of(2).then_some(f64::from(minute) + 0.5);
         let at_us = u64::from(minute) * 60_000_000;
-        let sample = Liquidity { at_us, spread_bps: 1.5, spread_mean_bps, depths };
+        let sample = Liquidity { at_us: Micros(at_us), spread_bps: 1.5, spread_mean_bps, depths };
         TableLiquidity { venue: "kraken".into(), symbol: symbol.parse().unwrap(), sample }
     }
 
@@ -228,7 +230,8 @@ mod tests {
         crate::tables::merge::merge(TABLE, vec![file(5..9), file(0..5)], &mut merged, &|| false)
             .unwrap();
         let selection = Selection::of_sources([&"kraken:ETH/USD".to_owned()]);
-        let found = read(Bytes::from(merged), &selection.during(180_000_000..420_000_000)).unwrap();
+        let found =
+            read(Bytes::from(merged), &selection.during(Micros::mins(3)..Micros::mins(7))).unwrap();
         let expected = (3..7).map(|at| ("kraken:ETH/USD".to_owned(), row("ETH/USD", at).sample));
         assert_eq!(found, expected.collect::<Vec<_>>());
     }

@@ -56,6 +56,7 @@ mod tests {
     use arrow_array::Decimal128Array;
     use arrow_array::{ArrayRef, RecordBatch};
     use bytes::Bytes;
+    use cryptorun_core::types::market_time::Micros;
     use cryptorun_core::types::position::Hash;
     use parquet::file::reader::{FileReader, SerializedFileReader};
     use parquet::record::RowAccessor as _;
@@ -105,7 +106,7 @@ mod tests {
     fn taker_buy_volume_is_kept_but_never_introduced() {
         let file = |id: u64, taker_buy_volume| {
             let mut candle = MinuteSum::of(&trade(id)).finish(|_| false);
-            (candle.open_us, candle.taker_buy_volume) = (id * 60_000_000, taker_buy_volume);
+            (candle.open_us, candle.taker_buy_volume) = (Micros::mins(id), taker_buy_volume);
             Bytes::from(candles::write(&[candle]).unwrap())
         };
         for (last, columns) in [(None, 12), (Some(7), 13)] {

@@ -1,6 +1,7 @@
 //! The `quotes` table: the best bid and ask of each pair, once a second.
 
 use crate::file::{self, ColumnType, FileError, Layout, put_decimals, put_longs, put_texts};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::symbol::Symbol;
 use std::borrow::Cow;
 
@@ -27,7 +28,7 @@ pub struct TableQuote {
     pub venue: Cow<'static, str>,
     pub symbol: Symbol,
     /// The second that was sampled, in microseconds since 1970.
-    pub at_us: u64,
+    pub at_us: Micros,
     pub bid: i128,
     pub bid_quantity: i128,
     pub ask: i128,

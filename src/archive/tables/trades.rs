@@ -14,6 +14,7 @@ use arrow_array::{
     TimestampMicrosecondArray,
 };
 use bytes::Bytes;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::symbol::Symbol;
 use parquet::arrow::ArrowWriter;
@@ -50,7 +51,7 @@ pub struct TableTrade {
     pub symbol: Symbol,
     pub id: u64,
     /// The time of the trade, in microseconds since 1970.
-    pub at_us: u64,
+    pub at_us: Micros,
     /// The price in units of 10^-18. `quantity` has the same unit.
     pub price: i128,
     pub quantity: i128,
@@ -166,7 +167,7 @@ pub(crate) fn runs_of(rows: &RowBatch) -> Result<Vec<TradeRun>, FileError> {
         let run = start..end.unwrap_or(rows.len());
         let trades = TradeColumns {
             ids: unsigned(&ids[run.clone()]),
-            times_us: unsigned(&times_us[run.clone()]),
+            times_us: times_us[run.clone()].iter().map(|it| Micros(it.cast_unsigned())).collect(),
             prices: prices[run.clone()].to_vec(),
             quantities: quantities[run.clone()].to_vec(),
             takers: run.clone().map(|row| takers[row]).collect(),
@@ -206,7 +207,12 @@ fn to_batch(runs: &[TradeRun]) -> Result<RecordBatch, FileError> {
         venues.finish()?,
         symbols.finish()?,
         Arc::new(Int64Array::from(signed(all.ids))),
-        Arc::new(TimestampMicrosecondArray::from(signed(all.times_us)).with_data_type(time_type())),
+        Arc::new(
+            TimestampMicrosecondArray::from(signed(
+                all.times_us.into_iter().map(u64::from).collect(),
+            ))
+            .with_data_type(time_type()),
+        ),
         Arc::new(Decimal128Array::from(all.prices).with_data_type(decimal_type())),
         Arc::new(Decimal128Array::from(all.quantities).with_data_type(decimal_type())),
         Arc::new(DictionaryArray::try_new(takers, taker_names)?),
@@ -223,7 +229,7 @@ pub(crate) mod tests {
             venue: "kraken".into(),
             symbol: "BTC/USD".parse().unwrap(),
             id,
-            at_us: 1_766_000_000_000_000 + id,
+            at_us: Micros(1_766_000_000_000_000 + id),
             price: 45_281_100_000_000_000_000_000 + i128::from(id),
             quantity: 5_100,
             taker: if id.is_multiple_of(2) { Taker::Buy } else { Taker::Sell },

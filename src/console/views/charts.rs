@@ -3,6 +3,7 @@
 use super::widgets::time_of_day;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::{DataCandle, FactorRow};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_view::render::text::{format_price, format_time};
 use maud::{Markup, html};
@@ -26,16 +27,17 @@ pub struct TimeAxis {
 
 impl TimeAxis {
     pub fn ending_at(now: WallTime, interval: Interval, count: u64) -> Self {
-        let first = interval.floor(now.0 * 1000).saturating_sub((count - 1) * interval.micros());
-        Self { interval, count, first: WallTime(first / 1000) }
+        let first =
+            interval.floor(Micros(now.0 * 1000)).saturating_sub((count - 1) * interval.micros());
+        Self { interval, count, first: WallTime((first / 1000).0) }
     }
 
     pub fn start(&self, index: u64) -> WallTime {
-        WallTime(self.first.0 + index * self.interval.micros() / 1000)
+        WallTime(self.first.0 + index * self.interval.micros().0 / 1000)
     }
 
     pub fn index_of(&self, at: WallTime) -> Option<u64> {
-        let index = at.0.checked_sub(self.first.0)? / (self.interval.micros() / 1000);
+        let index = at.0.checked_sub(self.first.0)? / (self.interval.micros().0 / 1000);
         (index < self.count).then_some(index)
     }
 

@@ -2,14 +2,14 @@
 
 use super::observations::Observations;
 use super::{Comparisons, Finding, format_seconds};
-use crate::candles::{CandleList, CandleOffer, MINUTE_US, VenueCandle, is_same_volume};
+use crate::candles::{CandleList, CandleOffer, VenueCandle, is_same_volume};
 use crate::model::{Symbol, Trade};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::is_large_step;
-use cryptorun_core::types::time::WallTime;
 use std::ops::Range;
 
 /// A shorter time without trades does not suggest a halt.
-const HALT_MIN_US: u64 = 10 * MINUTE_US;
+const HALT_MIN_US: Micros = Micros::mins(10);
 /// A step by this factor is no market's move, however short the pause before it.
 const SUDDEN_FACTOR_MIN: i128 = 100;
 
@@ -33,7 +33,7 @@ pub(super) fn findings(seen: &Observations) -> [Finding; 4] {
         steps.add(Some(format!("the ids of {} start again from {id}", source.symbol)));
     }
     let lag = lag_us.map(|it| match it {
-        0 => ("no finished minute is late".to_owned(), true),
+        Micros::ZERO => ("no finished minute is late".to_owned(), true),
         _ => (format!("at least {}", format_seconds(it)), false),
     });
     [
@@ -76,26 +76,26 @@ fn check_rows(symbol: &Symbol, list: &CandleList, offer: &CandleOffer, rows: &mu
             (None, None) if offer.lists_quiet_intervals => Some("it is missing"),
             (None, None) => continue,
         };
-        rows.add(fault.map(|fault| format!("{symbol} at {}: {fault}", WallTime(start_us / 1_000))));
+        rows.add(fault.map(|fault| format!("{symbol} at {}: {fault}", start_us.wall())));
     }
 }
 
 /// Checks the steps between consecutive prices, each with the span of time that it is known to lie in.
-fn check_steps(symbol: &Symbol, prices: &[(Range<u64>, i128)], steps: &mut Comparisons) {
+fn check_steps(symbol: &Symbol, prices: &[(Range<Micros>, i128)], steps: &mut Comparisons) {
     for two in prices.windows(2) {
         let [(earlier_us, before), (later_us, after)] = two else { continue };
         let is_break = match later_us.start.saturating_sub(earlier_us.end) {
-            HALT_MIN_US.. => is_large_step(*before, *after),
+            pause_us if pause_us >= HALT_MIN_US => is_large_step(*before, *after),
             _ => before.max(after) / SUDDEN_FACTOR_MIN >= *before.min(after),
         };
         steps.add(is_break.then(|| {
-            let (factor, at) = (*after as f64 / *before as f64, WallTime(later_us.start / 1_000));
+            let (factor, at) = (*after as f64 / *before as f64, later_us.start.wall());
             format!("{symbol} resumes at {factor:.4} times its price at {at}")
         }));
     }
 }
 
-fn opens_and_closes(list: &CandleList) -> Vec<(Range<u64>, i128)> {
+fn opens_and_closes(list: &CandleList) -> Vec<(Range<Micros>, i128)> {
     let all = list.finished.values().chain(list.unfinished.values());
     let prices = |it: &VenueCandle| {
         [it.open, it.close]
@@ -110,14 +110,15 @@ fn compare_with_trades(
     list: &CandleList,
     trades: &[&Trade],
     sums: &mut Comparisons,
-) -> Option<u64> {
+) -> Option<Micros> {
     let (mut lag_us, mut first) = (None, 0_usize);
-    for minute in trades.chunk_by(|a, b| a.at_us / MINUTE_US == b.at_us / MINUTE_US) {
+    for minute in trades.chunk_by(|a, b| a.at_us.minute() == b.at_us.minute()) {
         let with_neighbours =
             first.checked_sub(1).and_then(|it| trades.get(it..first + minute.len() + 1));
         first += minute.len();
         let start_us = list.request.floor(minute[0].at_us);
-        let is_due = (list.request.times_us.start + MINUTE_US..list.settled_us).contains(&start_us);
+        let is_due =
+            (list.request.times_us.start + Micros::MINUTE..list.settled_us).contains(&start_us);
         if !is_due || list.unusable.contains_key(&start_us) {
             continue;
         }
@@ -125,10 +126,10 @@ fn compare_with_trades(
         let candle = list.candle(start_us).cloned().unwrap_or_default();
         let lacks_trades = candle.volume < volume && !is_same_volume(candle.volume, volume);
         if lacks_trades && list.listed_us.is_none_or(|(_, last_us)| last_us <= start_us) {
-            lag_us = lag_us.max(Some(list.at_us - (start_us + MINUTE_US)));
+            lag_us = lag_us.max(Some(list.at_us - (start_us + Micros::MINUTE)));
             continue;
         }
-        lag_us = lag_us.max(Some(0));
+        lag_us = lag_us.max(Some(Micros::ZERO));
         let is_whole =
             with_neighbours.is_some_and(|it| it.windows(2).all(|two| two[1].id - two[0].id == 1));
         if is_whole || lacks_trades {
@@ -136,7 +137,7 @@ fn compare_with_trades(
             let traded = [prices().next(), prices().max(), prices().min(), prices().next_back()];
             let is_equal = is_same_volume(candle.volume, volume)
                 && traded == [candle.open, candle.high, candle.low, candle.close].map(Some);
-            sums.add((!is_equal).then(|| format!("{symbol} at {}", WallTime(start_us / 1_000))));
+            sums.add((!is_equal).then(|| format!("{symbol} at {}", start_us.wall())));
         }
     }
     lag_us

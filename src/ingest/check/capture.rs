@@ -1,6 +1,6 @@
 //! Records an exchange with a venue: its lists, the streams of some pairs, their candles, and a burst of requests.
 
-use crate::candles::{self, CandleOffer, CandleRequest, MINUTE_US};
+use crate::candles::{self, CandleOffer, CandleRequest};
 use crate::model::{Instrument, Source, Symbol};
 use crate::recording::{Entry, Event, Purpose, RecordedResponse, Recording};
 use crate::rest::{Priority, RestResponse};
@@ -8,6 +8,7 @@ use crate::settings::VenueSettings;
 use crate::socket::{CloseReason, Connector, Socket, SocketEvent, VenueAddress};
 use crate::tickers;
 use crate::venue::{Channel, VenueAdapter};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::Clock;
 use cryptorun_platform::dial::{Dial, UrlError};
@@ -279,8 +280,8 @@ impl Capture {
 
 /// Returns the request for the page of candles that ends with the unfinished one.
 pub(super) fn newest_page(offer: CandleOffer, minutes: u64, now: WallTime) -> CandleRequest {
-    let interval_us = minutes * MINUTE_US;
-    let end_us = (now.0.saturating_mul(1_000) / interval_us + 1) * interval_us;
+    let interval_us = minutes * Micros::MINUTE;
+    let end_us = (now.micros() / interval_us + 1) * interval_us;
     CandleRequest {
         minutes,
         times_us: end_us.saturating_sub(offer.page_size * interval_us)..end_us,

@@ -7,6 +7,7 @@ use crate::intake::TICKER_LAG_US;
 use crate::model::Trade;
 use crate::stream::LIST_LAG_US;
 use crate::tickers::describe_quotes;
+use cryptorun_core::types::time::Millis;
 
 /// `Date` has whole seconds, and a response takes time.
 const CLOCK_OFFSET_MAX_MS: u64 = 3_000;
@@ -165,7 +166,7 @@ fn pace(seen: &Observations) -> Finding {
 }
 
 fn cache_age(seen: &Observations) -> Finding {
-    let age_us = seen.ages_ms.iter().max().map(|it| it.saturating_mul(1_000));
+    let age_us = seen.ages_ms.iter().max().map(|it| Millis(*it).micros());
     Finding::new(
         "age in caches",
         format!("at most {}", format_seconds(LIST_LAG_US)),
@@ -179,10 +180,11 @@ fn clock(seen: &Observations) -> Finding {
     let offset_ms = seen.clock_offsets_ms.iter().max();
     let measured = offset_ms.map(|it| {
         let (distance_ms, side) = (it.unsigned_abs(), if *it > 0 { "ahead" } else { "behind" });
-        let text = format!("{} {side}", format_seconds(distance_ms.saturating_mul(1_000)));
+        let text = format!("{} {side}", format_seconds(Millis(distance_ms).micros()));
         (text, distance_ms <= CLOCK_OFFSET_MAX_MS)
     });
-    let assumed = format!("within {} of this host's", format_seconds(CLOCK_OFFSET_MAX_MS * 1_000));
+    let assumed =
+        format!("within {} of this host's", format_seconds(Millis(CLOCK_OFFSET_MAX_MS).micros()));
     let effect =
         "beyond 10 s, prices are stale and candles are withheld; synchronize this host's clock";
     Finding::new("clock", assumed, measured, effect)

@@ -10,6 +10,7 @@ use crate::series::is_out_of_order;
 use crate::stream::{Reading, Tally, TickerTimes, VerifiedBook};
 use crate::tickers::decode_counts;
 use crate::venue::{BookMessage, DecodeError, TradePage, VenueAdapter, VenueEvent};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::tls::error_chain;
 use hyper::StatusCode;
@@ -46,7 +47,7 @@ pub(super) struct Observations {
 pub(super) struct PairObservations {
     pub streamed: BTreeMap<u64, Trade>,
     /// The lists of the latest trades, each with its time.
-    pub lists: Vec<(u64, TradePage)>,
+    pub lists: Vec<(Micros, TradePage)>,
     pub candles: Vec<CandleList>,
     pub book: Option<VerifiedBook>,
     tally: Tally,
@@ -59,7 +60,7 @@ pub(super) struct TickerObservations {
     pub live_trades: u64,
     /// The number of rows whose count had followed the stream.
     pub counted: u64,
-    pub lag_us: u64,
+    pub lag_us: Micros,
 }
 
 #[derive(Default)]
@@ -240,7 +241,7 @@ impl Observations {
         response: &RestResponse,
         received_at: WallTime,
     ) -> Result<(), DecodeError> {
-        let (adapter, at_us) = (&self.adapters[0].1, response.at.0.saturating_mul(1_000));
+        let (adapter, at_us) = (&self.adapters[0].1, response.at.micros());
         match (recorded.purpose, &recorded.symbol) {
             (Purpose::Pairs, _) => {
                 let listed = adapter.decode_pairs(&response.body)?;
@@ -273,8 +274,7 @@ impl Observations {
         received_at: WallTime,
     ) -> Result<(), DecodeError> {
         let api = self.venue.spec().ticker_api.counts.as_ref();
-        let [at_us, before_us] =
-            [response.at, received_at.max(response.at)].map(|it| it.0.saturating_mul(1_000));
+        let [at_us, before_us] = [response.at, received_at.max(response.at)].map(|it| it.micros());
         let times = TickerTimes {
             at_us,
             before_us,
@@ -282,10 +282,11 @@ impl Observations {
         };
         self.tickers.responses += 1;
         for (symbol, count) in decode_counts(self.venue, &response.body, self.pairs.keys())? {
-            let reading = self.pairs.get_mut(&symbol).map(|it| it.tally.compare(count, times, 0));
+            let reading =
+                self.pairs.get_mut(&symbol).map(|it| it.tally.compare(count, times, Micros::ZERO));
             if let Some(Reading::Agrees { counted_us, lacks_us }) = reading {
                 self.tickers.counted += u64::from(counted_us.is_some());
-                let lag_us = lacks_us.map_or(0, |it| at_us.saturating_sub(it));
+                let lag_us = lacks_us.map_or(Micros::ZERO, |it| at_us.saturating_sub(it));
                 self.tickers.lag_us = self.tickers.lag_us.max(lag_us);
             }
         }

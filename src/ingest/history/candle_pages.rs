@@ -21,7 +21,7 @@ impl VenueHistory {
         priority: Priority,
     ) -> Result<CandlePage, HistoryError> {
         let (offer, now) = (CandleOffer::of(source.venue), self.rest.wall_time());
-        let wider = request.widened(&offer, now.0.saturating_mul(1_000));
+        let wider = request.widened(&offer, now.micros());
         let list = self.candle_list(source, &wider, priority).await?;
         let mut draft = PageDraft::new(offer, request.times_us, list);
         for minutes in draft.other_intervals() {

@@ -6,16 +6,17 @@
 use crate::ids::IdSet;
 use crate::model::Trade;
 use crate::venue::{Paging, TradeCursor, TradePage};
+use cryptorun_core::types::market_time::Micros;
 use std::ops::Range;
 
 /// A search by time stops bisecting at this span, and pages forwards.
-const SEARCH_SPAN_MIN_US: u64 = 1_000_000;
+const SEARCH_SPAN_MIN_US: Micros = Micros::SECOND;
 
 #[derive(Clone, Debug)]
 pub struct TradeWalk {
-    times_us: Range<u64>,
+    times_us: Range<Micros>,
     /// The part of `times_us` that is still ahead.
-    left_us: Range<u64>,
+    left_us: Range<Micros>,
     position: Position,
 }
 
@@ -30,7 +31,7 @@ enum Position {
     /// Searching by time for the id `wanted`, which is after `early` and probably before `late_us`.
     SearchingId {
         early: TradeCursor,
-        late_us: u64,
+        late_us: Micros,
         wanted: u64,
     },
     /// Searching by id for the end of the time range: ids below `low` are before it, and ids from `high` are not.
@@ -48,7 +49,7 @@ enum Position {
 }
 
 impl TradeWalk {
-    pub fn new(times_us: Range<u64>) -> Self {
+    pub fn new(times_us: Range<Micros>) -> Self {
         Self { left_us: times_us.clone(), times_us, position: Position::Start }
     }
 
@@ -63,17 +64,19 @@ impl TradeWalk {
 
     /// Returns how many thousandths of the time range are left, which is zero only at the end.
     pub fn thousandths_left(&self) -> u64 {
-        let length = |times: &Range<u64>| times.end.saturating_sub(times.start);
+        let length = |times: &Range<Micros>| times.end.saturating_sub(times.start);
         match self.is_done() {
             true => 0,
-            false => (length(&self.left_us) / length(&self.times_us).div_ceil(1_000).max(1)).max(1),
+            false => {
+                (length(&self.left_us).0 / length(&self.times_us).0.div_ceil(1_000).max(1)).max(1)
+            }
         }
     }
 
     /// Returns the page to request next, or `None` for the pair's latest trades.
     pub(super) fn cursor(&self, paging: Paging) -> Option<TradeCursor> {
         let at = |at_us| TradeCursor { at_us, id: None };
-        let below = |id: u64| paging.cursor_up_to(id.saturating_sub(1), 0);
+        let below = |id: u64| paging.cursor_up_to(id.saturating_sub(1), Micros::ZERO);
         match self.position {
             Position::Start if matches!(paging, Paging::Backwards(_)) => None,
             Position::Start | Position::Done | Position::Truncated => Some(at(self.times_us.start)),

@@ -13,6 +13,7 @@ use crate::model::Symbol;
 use crate::rest::Priority;
 use crate::stream::{Reading, Stream, TickerTimes};
 use crate::tickers::TradeCount;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::clock::BootTime;
 use std::collections::BTreeMap;
@@ -21,12 +22,12 @@ use std::time::Duration;
 /// With fewer pairs, single requests cost less traffic and request weight than the tickers of all pairs.
 pub const BULK_PROOF_PAIRS_MIN: usize = 40;
 /// The lag of tickers that is allowed for at first. Kraken caches them for 2 s.
-pub const TICKER_LAG_US: u64 = 5_000_000;
+pub const TICKER_LAG_US: Micros = Micros::secs(5);
 /// Tickers that need a larger allowance cannot keep the rows of a scan under a minute old.
-const ALLOWANCE_MAX_US: u64 = 20_000_000;
-const POLL_EVERY_US: u64 = 15_000_000;
+const ALLOWANCE_MAX_US: Micros = Micros::secs(20);
+const POLL_EVERY_US: Micros = Micros::secs(15);
 /// How much longer than a lag and a poll a pair waits for the tickers before it is confirmed singly.
-const PATIENCE_MARGIN_US: u64 = 10_000_000;
+const PATIENCE_MARGIN_US: Micros = Micros::secs(10);
 /// The number of pairs whose trades must date a response.
 const WITNESSES: usize = 2;
 /// The number of responses in a row that may prove nothing.
@@ -35,7 +36,6 @@ const SAMPLE_EVERY: Duration = Duration::from_secs(5);
 /// The time without tickers after they have proven unreliable; doubled each time, up to the maximum.
 const SUSPENSION_FIRST: Duration = Duration::from_secs(120);
 const SUSPENSION_MAX: Duration = Duration::from_secs(3_600);
-const SECOND_US: u64 = 1_000_000;
 
 #[derive(Debug)]
 pub(super) struct BulkProof {
@@ -66,7 +66,7 @@ impl Default for BulkProof {
 impl BulkProof {
     /// Returns how old a pair's proof may become while it waits for the next tickers.
     pub(super) fn patience(&self, now: BootTime) -> Duration {
-        Duration::from_micros(self.lag.micros(now) + POLL_EVERY_US + PATIENCE_MARGIN_US)
+        (self.lag.micros(now) + POLL_EVERY_US + PATIENCE_MARGIN_US).to_duration()
     }
 }
 
@@ -100,7 +100,7 @@ impl Intake {
         &mut self,
         now: Now,
         counts: Option<BTreeMap<Symbol, TradeCount>>,
-        at_us: u64,
+        at_us: Micros,
         out: &mut Actions,
     ) {
         let (now, venue_us) = (now.boot, self.latest_venue_time_us.max(at_us));
@@ -110,30 +110,30 @@ impl Intake {
             return; // The tickers were suspended while this request was in flight.
         }
         self.bulk.next_poll = now + time_until_poll(venue_us, allowance_us);
-        let Some(counts) = counts.filter(|_| at_us > 0) else { return };
+        let Some(counts) = counts.filter(|_| at_us > Micros::ZERO) else { return };
         let api = self.capabilities.venue.spec().ticker_api.counts.as_ref();
         let restarts_daily = api.is_some_and(|it| it.restarts_daily);
-        let times = TickerTimes { at_us, before_us: venue_us + SECOND_US, restarts_daily };
-        let (mut agreeing, mut counted, mut lag_us) = (Vec::new(), Vec::new(), 0);
+        let times = TickerTimes { at_us, before_us: venue_us + Micros::SECOND, restarts_daily };
+        let (mut agreeing, mut counted, mut lag_us) = (Vec::new(), Vec::new(), Micros::ZERO);
         for (symbol, count) in counts {
             let Some(stream) = self.streams.get_mut(&symbol) else { continue };
             if let Reading::Agrees { counted_us, lacks_us } =
                 stream.compare_ticker(now, count, times)
             {
                 counted.extend(counted_us);
-                lag_us = lag_us.max(lacks_us.map_or(0, |it| at_us.saturating_sub(it)));
+                lag_us = lag_us.max(lacks_us.map_or(Micros::ZERO, |it| at_us.saturating_sub(it)));
                 agreeing.push((symbol, lacks_us.is_none()));
             }
         }
         self.bulk.lag.observe(now, lag_us);
         if self.bulk.lag.micros(now) > ALLOWANCE_MAX_US {
-            let problem = format!("they trail the stream by {} s", lag_us / SECOND_US);
+            let problem = format!("they trail the stream by {} s", lag_us / Micros::SECOND);
             return self.suspend_tickers(now, problem);
         }
         counted.sort_unstable();
         let dated_us = counted.iter().nth_back(WITNESSES - 1).filter(|_| lag_us <= allowance_us);
         let to_us = dated_us.map(|it| at_us.saturating_sub(self.bulk.lag.micros(now)).min(*it));
-        let age = |to_us: &u64| Duration::from_micros(venue_us.saturating_sub(*to_us));
+        let age = |to_us: &Micros| venue_us.saturating_sub(*to_us).to_duration();
         let Some(to_us) = to_us.filter(|it| age(it) < self.bulk.patience(now)) else {
             self.bulk.useless_responses += 1;
             if self.bulk.useless_responses >= USELESS_RESPONSES_MAX {
@@ -165,12 +165,8 @@ impl Intake {
 }
 
 /// Times the polls so that one of them proves the end of each minute as early as the lag allows.
-fn time_until_poll(venue_us: u64, allowance_us: u64) -> Duration {
-    let since_due_us = venue_us.saturating_sub(allowance_us + SECOND_US) % POLL_EVERY_US;
+fn time_until_poll(venue_us: Micros, allowance_us: Micros) -> Duration {
+    let since_due_us = venue_us.saturating_sub(allowance_us + Micros::SECOND) % POLL_EVERY_US;
     let wait_us = POLL_EVERY_US - since_due_us;
-    Duration::from_micros(if wait_us < POLL_EVERY_US / 3 {
-        wait_us + POLL_EVERY_US
-    } else {
-        wait_us
-    })
+    Micros::to_duration(if wait_us < POLL_EVERY_US / 3 { wait_us + POLL_EVERY_US } else { wait_us })
 }

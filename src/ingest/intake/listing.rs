@@ -8,7 +8,7 @@ use crate::feed::ConnectionPhase;
 use crate::model::{Instrument, Symbol};
 use crate::rest::Priority;
 use crate::stream::Stream;
-use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_platform::clock::BootTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -41,7 +41,7 @@ pub(super) struct Listing {
     next_poll: BootTime,
     pending_requests: usize,
     /// The venue's time of the last list fetched by REST.
-    last_poll_time_us: u64,
+    last_poll_time_us: Micros,
 }
 
 impl Listing {
@@ -57,7 +57,7 @@ impl Listing {
     }
 
     /// Returns the venue's time at which the list of pairs was last known to be up to date.
-    pub(super) fn up_to_date_as_of(&self, stream_us: u64) -> u64 {
+    pub(super) fn up_to_date_as_of(&self, stream_us: Micros) -> Micros {
         if self.is_streamed { stream_us } else { self.last_poll_time_us }
     }
 }
@@ -77,14 +77,14 @@ impl Intake {
     }
 
     /// Finds the precision and status of a pair that was just added. `since_us` is when its scope added it.
-    pub(super) fn look_up_added_pair(&mut self, now: Now, symbol: &Symbol, since_us: u64) {
+    pub(super) fn look_up_added_pair(&mut self, now: Now, symbol: &Symbol, since_us: Micros) {
         let is_connected = self.phase != ConnectionPhase::Disconnected;
         match self.listing.streamed.get(symbol).filter(|_| is_connected) {
             Some(instrument) => self.update_instrument(now, instrument.clone()),
             None if is_connected && self.listing.is_streamed => self.set_listed(now, symbol, None),
             None => {
                 self.listing.next_poll = self.listing.next_poll.min(now.boot);
-                if now.wall.since(WallTime(since_us / 1000)) < ADDED_PAIR_WAIT.into() {
+                if now.wall.since(since_us.wall()) < ADDED_PAIR_WAIT.into() {
                     self.listing.awaited.insert(symbol.clone(), now.boot + ADDED_PAIR_WAIT);
                 }
             }
@@ -155,7 +155,7 @@ impl Intake {
         now: Now,
         fetch: &Fetch,
         listed: Option<Vec<Instrument>>,
-        at_us: u64,
+        at_us: Micros,
     ) {
         self.listing.pending_requests = self.listing.pending_requests.saturating_sub(1);
         // Treat an empty list like a failed request, instead of concluding that all pairs were delisted.

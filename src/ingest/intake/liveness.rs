@@ -8,6 +8,7 @@ use crate::feed::ConnectionPhase;
 use crate::rest::Priority;
 use crate::stream::{ConfirmationResult, ConfirmationTiming, Stream};
 use crate::venue::Channel;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_platform::clock::BootTime;
 use std::time::Duration;
 
@@ -40,7 +41,7 @@ pub(super) struct Liveness {
     probed_at: BootTime,
     next_confirmation: BootTime,
     /// The venue's time in the last REST response that listed a pair's latest trades.
-    last_confirmation_time_us: u64,
+    last_confirmation_time_us: Micros,
     /// Since when REST has shown data that the stream has not delivered.
     behind_since: Option<BootTime>,
     /// The number of stalls since the last market data, across reconnects. `stalled_at` is the time of the last stall.
@@ -195,7 +196,12 @@ impl Intake {
         }
     }
 
-    pub(super) fn on_confirmation(&mut self, now: Now, confirmed: ConfirmationResult, at_us: u64) {
+    pub(super) fn on_confirmation(
+        &mut self,
+        now: Now,
+        confirmed: ConfirmationResult,
+        at_us: Micros,
+    ) {
         self.liveness.last_confirmation_time_us =
             self.liveness.last_confirmation_time_us.max(at_us);
         match confirmed {

@@ -8,6 +8,7 @@ use super::{Actions, Intake, LIST_LAG_MAX_US, Now};
 use crate::model::Symbol;
 use crate::rest::Priority;
 use crate::stream::Stream;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_platform::clock::BootTime;
 use std::time::Duration;
 
@@ -52,7 +53,7 @@ impl Intake {
     }
 
     /// Returns the pair that traded last, after the time of that trade.
-    pub(super) fn best_witness(&self) -> Option<(u64, Symbol)> {
+    pub(super) fn best_witness(&self) -> Option<(Micros, Symbol)> {
         let since_us = self.latest_venue_time_us.saturating_sub(LIST_LAG_MAX_US);
         let candidates =
             self.streams.iter().filter_map(|(symbol, it)| Some((it.witness_time()?, symbol)));

@@ -11,6 +11,7 @@ use crate::liquidity::LiquidityMeter;
 use crate::model::Quote;
 use crate::rest::Priority;
 use crate::venue::{BookExtent, BookMessage, Channel, ChecksumResult, VenueAdapter};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::clock::BootTime;
 use std::collections::VecDeque;
@@ -77,7 +78,7 @@ pub(crate) struct VerifiedBook {
     fetch_failures: u32,
     /// The times at which the book became invalid within the last [`STABLE_AFTER`].
     recent_failures: VecDeque<BootTime>,
-    last_update_time_us: u64,
+    last_update_time_us: Micros,
     /// The sequence number of the last applied update, if the venue numbers updates.
     last_update_id: Option<u64>,
     /// Whether the next update is the first after a snapshot, and so may overlap it.
@@ -316,7 +317,8 @@ impl Stream {
             self.on_snapshot_verified(now, out);
         }
         let (scales, book) = (self.price_and_qty_scales(), &mut self.book);
-        book.last_update_time_us = message.at_us.unwrap_or(0).max(book.last_update_time_us);
+        book.last_update_time_us =
+            message.at_us.unwrap_or(Micros::ZERO).max(book.last_update_time_us);
         book.crossed_since = book.levels.is_crossed().then(|| book.crossed_since.unwrap_or(now));
         book.last_quote = book.quote(scales).or(book.last_quote);
         book.liquidity.on_book_changed();
@@ -343,7 +345,7 @@ impl Stream {
         &mut self,
         now: BootTime,
         snapshot: Option<BookMessage>,
-        at_us: u64,
+        at_us: Micros,
         venue: &dyn VenueAdapter,
         out: &mut Actions,
     ) -> bool {

@@ -5,7 +5,6 @@
 //! count in the tickers of all pairs (`intake/bulk_proof.rs`).
 
 use super::{Reading, Stream, TickerTimes};
-use crate::candles::MINUTE_US;
 use crate::feed::{Fact, Latest, Via};
 use crate::intake::{Actions, FetchKind, IntakeAction};
 use crate::model::{PairStatus, Trade};
@@ -13,6 +12,7 @@ use crate::rest::Priority;
 use crate::series::in_series_of;
 use crate::tickers::TradeCount;
 use crate::venue::{Channel, TradePage, VenueAdapter};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::clock::BootTime;
 use std::cmp::Reverse;
@@ -28,17 +28,17 @@ pub const REFRESH_AFTER: Duration = Duration::from_secs(10);
 const URGENCY_BUCKET_NS: u64 = 30_000_000_000;
 /// How far the REST trade list is assumed to lag behind the stream, until a response shows more.
 const REST_TRADE_LIST_LAG: Duration = Duration::from_secs(2);
-pub const LIST_LAG_US: u64 = REST_TRADE_LIST_LAG.as_micros() as u64;
+pub const LIST_LAG_US: Micros = Micros(REST_TRADE_LIST_LAG.as_micros() as u64);
 /// The resolution of a response's `Date` header.
-const DATE_HEADER_RESOLUTION_US: u64 = 1_000_000;
+const DATE_HEADER_RESOLUTION_US: Micros = Micros::SECOND;
 const RETRY_MAX: Duration = Duration::from_secs(60);
 /// The number of failed requests after which a delisted pair is assumed to have no further trades.
 const HALTED_PAIR_ATTEMPTS_MAX: u32 = 3;
 /// While the venue has halted a pair, the absence of trades is reported in steps of at least this length.
-const HALTED_STEP_US: u64 = 5_000_000;
+const HALTED_STEP_US: Micros = Micros::secs(5);
 /// Venues list a pair's trades for at least this long. An empty list is therefore out of date if a more recent trade is
 /// known.
-const HISTORY_MIN_US: u64 = 24 * 3_600_000_000;
+const HISTORY_MIN_US: Micros = Micros::DAY;
 /// The wait between resubscriptions of a subscription that stays silent; doubled each time.
 const RESUBSCRIBE_DELAY_FIRST: Duration = Duration::from_secs(15);
 const RESUBSCRIBE_DELAY_MAX: Duration = Duration::from_secs(300);
@@ -81,23 +81,23 @@ struct UnwitnessedList {
     received_at: BootTime,
     last_id: Option<u64>,
     /// The venue's time of the response, and the time that it proves if lists lag no more than was known then.
-    at_us: u64,
-    to_us: u64,
+    at_us: Micros,
+    to_us: Micros,
 }
 
 /// The times that decide when a pair is confirmed.
 #[derive(Debug, Clone, Copy)]
 pub struct ConfirmationTiming {
-    pub venue_us: u64,
+    pub venue_us: Micros,
     /// How far the venue's lists may lag.
-    pub list_lag_us: u64,
+    pub list_lag_us: Micros,
     /// How long a pair whose ticker agrees with the stream waits for the next ticker.
     pub ticker_patience: Duration,
 }
 
 impl ConfirmationTiming {
     /// Returns the timing at the venue's time `venue_us`, without tickers and with the built-in lag.
-    pub fn at(venue_us: u64) -> Self {
+    pub fn at(venue_us: Micros) -> Self {
         Self { venue_us, list_lag_us: LIST_LAG_US, ticker_patience: Duration::ZERO }
     }
 }
@@ -162,12 +162,10 @@ impl Stream {
         }
         let is_idle = now >= due && !(self.is_latest_trade_known && self.is_watermark_blocked(now));
         let last_us = self.sequence.last().map(|last| last.at_us);
-        let awaits_proof = last_us
-            .map(|at_us| (at_us / MINUTE_US + 1).saturating_mul(MINUTE_US))
-            .is_some_and(|end_us| {
-                self.confirmed_to_us < end_us
-                    && venue_us.saturating_sub(list_lag_us + DATE_HEADER_RESOLUTION_US) >= end_us
-            });
+        let awaits_proof = last_us.map(|at_us| at_us.minute().end()).is_some_and(|end_us| {
+            self.confirmed_to_us < end_us
+                && venue_us.saturating_sub(list_lag_us + DATE_HEADER_RESOLUTION_US) >= end_us
+        });
         let waits_for_ticker = self.is_proven_in_bulk(now, ticker_patience);
         let refresh_after = match () {
             () if is_behind => CONFIRM_AFTER,
@@ -234,9 +232,9 @@ impl Stream {
         &mut self,
         now: BootTime,
         page: TradePage,
-        to_us: u64,
+        to_us: Micros,
         trusted: bool,
-        unwitnessed_at_us: Option<u64>,
+        unwitnessed_at_us: Option<Micros>,
         out: &mut Actions,
     ) -> ConfirmationResult {
         let Some(was_subscribed) = self.confirmation.requested.take() else {
@@ -301,7 +299,7 @@ impl Stream {
     }
 
     /// Lets a list that had arrived by `measured_at` prove the time before its own, less `lag_us`.
-    pub(crate) fn accept_list(&mut self, measured_at: BootTime, lag_us: u64, out: &mut Actions) {
+    pub(crate) fn accept_list(&mut self, measured_at: BootTime, lag_us: Micros, out: &mut Actions) {
         let list = self.confirmation.unwitnessed.take_if(|it| it.received_at <= measured_at);
         if let Some(list) = list.filter(|it| it.last_id == self.sequence.last().map(|last| last.id))
             && self.suspected_renumbering.is_none()
@@ -313,12 +311,12 @@ impl Stream {
         }
     }
 
-    pub(crate) fn last_trade_time(&self) -> Option<u64> {
+    pub(crate) fn last_trade_time(&self) -> Option<Micros> {
         self.sequence.last().map(|last| last.at_us)
     }
 
     /// Returns the time of the pair's last trade, if its list can show a lag.
-    pub(crate) fn witness_time(&self) -> Option<u64> {
+    pub(crate) fn witness_time(&self) -> Option<Micros> {
         let is_usable = self.is_traded()
             && self.is_subscribed(Channel::Trade)
             && self.confirmation.failures == 0;
@@ -326,7 +324,7 @@ impl Stream {
     }
 
     /// Returns the time of the first streamed trade that a list of the latest trades lacks at its end.
-    pub fn first_trade_after(&self, page: &TradePage) -> Option<u64> {
+    pub fn first_trade_after(&self, page: &TradePage) -> Option<Micros> {
         let newest = page.trades.last().filter(|_| page.unreadable_rows == 0)?;
         let last = self.sequence.last().filter(|_| self.suspected_renumbering.is_none())?;
         let at_us = self.tally.first_time_after(in_series_of(last.id, newest.clone()).id)?;
@@ -373,7 +371,7 @@ impl Stream {
     pub(crate) fn on_ticker_agreed(
         &mut self,
         now: BootTime,
-        proven: Option<(u64, Duration)>,
+        proven: Option<(Micros, Duration)>,
         out: &mut Actions,
     ) {
         self.confirmation.ticker_agreed_at = Some(now);
@@ -418,7 +416,7 @@ impl Stream {
 
     /// Reports that a halted pair has had no further trades up to `to_us`. Does nothing until the pair's final trades
     /// are known.
-    pub(super) fn report_no_trades_while_halted(&mut self, to_us: u64, out: &mut Actions) {
+    pub(super) fn report_no_trades_while_halted(&mut self, to_us: Micros, out: &mut Actions) {
         // A pair that was added back may have traded in between, and the venue cannot be asked about an unlisted pair.
         let is_known = match self.instrument {
             Some(_) => !(self.is_suspended() && self.are_last_trades_unconfirmed()),
@@ -434,7 +432,7 @@ impl Stream {
     }
 
     /// Emits an event that states that the last trade seen is the pair's latest trade before `to_us`.
-    fn report_no_newer_trade_before(&mut self, to_us: u64, out: &mut Actions) {
+    fn report_no_newer_trade_before(&mut self, to_us: Micros, out: &mut Actions) {
         if to_us > self.confirmed_to_us {
             self.confirmed_to_us = to_us;
             let last_id = self.sequence.last().map(|last| last.id);

@@ -7,6 +7,7 @@ use crate::intake::{Actions, IntakeAction};
 use crate::model::IdRange;
 use crate::sequence::{ABSENT_TRADES_REPAIRED_MAX, SHORT_GAP_MAX_US};
 use crate::venue::VenueAdapter;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_platform::clock::BootTime;
 use std::ops::Range;
 use std::time::Duration;
@@ -17,14 +18,14 @@ const GAP_BLOCKS_WATERMARK_FOR: Duration = Duration::from_secs(60);
 
 /// The trades that a pair had while it was not followed are fetched only if they begin at most this long before its
 /// return, and number at most [`ABSENT_TRADES_REPAIRED_MAX`]. Otherwise they count as not recorded.
-const ABSENCE_REPAIRED_US: u64 = 7 * 24 * 3_600_000_000;
+const ABSENCE_REPAIRED_US: Micros = Micros::days(7);
 
 /// A range of missing trades. Gaps are never merged, so each is opened and closed exactly once.
 #[derive(Debug)]
 pub(super) struct OpenGap {
     ids: IdRange,
     /// The time of the trade before the gap.
-    since_us: u64,
+    since_us: Micros,
     /// When the gap was opened. `None` for a gap from before a restart, until the first connection.
     pub(super) opened: Option<BootTime>,
     /// Whether the gap spans more than one page and [`SHORT_GAP_MAX_US`]. It is decided once.
@@ -32,14 +33,14 @@ pub(super) struct OpenGap {
 }
 
 impl OpenGap {
-    pub(super) fn new(ids: IdRange, since_us: u64, opened: Option<BootTime>) -> Self {
+    pub(super) fn new(ids: IdRange, since_us: Micros, opened: Option<BootTime>) -> Self {
         Self { ids, since_us, opened, is_long: None }
     }
 }
 
 impl Stream {
     /// Sets the time at which the pair was last added to the followed pairs.
-    pub fn set_followed_since(&mut self, at_us: u64) {
+    pub fn set_followed_since(&mut self, at_us: Micros) {
         self.sequence.followed_since_us = at_us;
     }
 
@@ -47,13 +48,14 @@ impl Stream {
         &mut self,
         now: BootTime,
         ids: IdRange,
-        Range { start: since_us, end: until_us }: Range<u64>,
+        Range { start: since_us, end: until_us }: Range<Micros>,
         out: &mut Actions,
     ) {
         let absence_us = self.sequence.followed_since_us.saturating_sub(since_us);
         // An outage may follow before the pair's next trade, so only the absence's share of the gap counts.
-        let gap_us = until_us.saturating_sub(since_us).max(absence_us).max(1);
-        let absent_trades = u128::from(ids.count()) * u128::from(absence_us) / u128::from(gap_us);
+        let gap_us = until_us.saturating_sub(since_us).max(absence_us).max(Micros(1));
+        let absent_trades =
+            u128::from(ids.count()) * u128::from(absence_us.0) / u128::from(gap_us.0);
         if absence_us > ABSENCE_REPAIRED_US || absent_trades > ABSENT_TRADES_REPAIRED_MAX.into() {
             self.sequence.remove_from_missing(ids);
             self.emit_evidence(Fact::NotRecorded(ids), out);
@@ -73,7 +75,7 @@ impl Stream {
             return;
         }
         self.seek_series_start(now, venue, out);
-        let last_us = self.sequence.last().map_or(0, |it| it.at_us);
+        let last_us = self.sequence.last().map_or(Micros::ZERO, |it| it.at_us);
         for gap in self.gaps.iter_mut().filter(|gap| gap.is_long.is_none()) {
             let is_old = last_us.saturating_sub(gap.since_us) > SHORT_GAP_MAX_US;
             gap.is_long = Some(is_old && gap.ids.count() > venue.capabilities().paging.page_size());

@@ -7,14 +7,14 @@
 
 use crate::model::Trade;
 use crate::tickers::TradeCount;
-use crate::venue_time::DAY_US;
+use cryptorun_core::types::market_time::Micros;
 use std::collections::VecDeque;
 
 /// Trades are remembered for this long after a newer one, and up to this number.
-const REMEMBERED_US: u64 = 120_000_000;
+const REMEMBERED_US: Micros = Micros::mins(2);
 const TRADES_MAX: usize = 128;
 /// A ticker's day of 24 hours is relied on for this long.
-const QUIET_DAY_US: u64 = DAY_US / 24 * 23;
+const QUIET_DAY_US: Micros = Micros::hours(23);
 
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
@@ -22,13 +22,13 @@ pub(crate) struct Tally {
     trades: VecDeque<CountedTrade>,
     link: Option<Link>,
     /// A link that holds once the pair's trades are known up to this time.
-    proposed: Option<(Link, u64)>,
+    proposed: Option<(Link, Micros)>,
 }
 
 #[derive(Debug)]
 struct CountedTrade {
     id: u64,
-    at_us: u64,
+    at_us: Micros,
     price: i128,
     /// `None` if the trade has several fills, since the ticker shows only the last one.
     qty: Option<i128>,
@@ -41,7 +41,7 @@ struct CountedTrade {
 struct Link {
     count: u64,
     total: u64,
-    at_us: u64,
+    at_us: Micros,
 }
 
 /// The result of comparing a ticker with a pair's trades.
@@ -50,9 +50,9 @@ pub(crate) enum Reading {
     /// The ticker has exactly the known trades up to some point.
     Agrees {
         /// The time of the ticker's last trade, if its count has followed the stream up to that trade.
-        counted_us: Option<u64>,
+        counted_us: Option<Micros>,
         /// The time of the first known trade that the ticker lacks.
-        lacks_us: Option<u64>,
+        lacks_us: Option<Micros>,
     },
     /// The ticker counts more trades than are known.
     Ahead,
@@ -63,8 +63,8 @@ pub(crate) enum Reading {
 #[derive(Clone, Copy)]
 pub(crate) struct TickerTimes {
     /// The time of the response, and a time that the response certainly precedes.
-    pub at_us: u64,
-    pub before_us: u64,
+    pub at_us: Micros,
+    pub before_us: Micros,
     /// Whether counts start from zero at midnight.
     pub restarts_daily: bool,
 }
@@ -94,7 +94,7 @@ impl Tally {
     }
 
     /// Returns the time of the oldest remembered trade above `id`.
-    pub fn first_time_after(&self, id: u64) -> Option<u64> {
+    pub fn first_time_after(&self, id: u64) -> Option<Micros> {
         self.trades.iter().find(|it| it.id > id).map(|it| it.at_us)
     }
 
@@ -103,12 +103,12 @@ impl Tally {
         &mut self,
         ticker: TradeCount,
         times: TickerTimes,
-        confirmed_to_us: u64,
+        confirmed_to_us: Micros,
     ) -> Reading {
         let last_us = self.trades.back().map(|it| it.at_us);
-        let known_to_us = confirmed_to_us.max(last_us.unwrap_or(0));
+        let known_to_us = confirmed_to_us.max(last_us.unwrap_or(Micros::ZERO));
         let TradeCount::Counted { count, price, qty } = ticker else {
-            let is_recent = |at_us: &u64| times.at_us.saturating_sub(*at_us) < QUIET_DAY_US;
+            let is_recent = |at_us: &Micros| times.at_us.saturating_sub(*at_us) < QUIET_DAY_US;
             return match is_recent(&known_to_us) {
                 true => Reading::Agrees { counted_us: None, lacks_us: last_us.filter(is_recent) },
                 false => Reading::Unlinked,
@@ -156,8 +156,8 @@ impl Tally {
     }
 
     /// Returns the link that follows from a restart of the count, for a pair that was known until shortly before it.
-    fn link_at_midnight(&self, times: TickerTimes, known_to_us: u64) -> Option<Link> {
-        let at_us = times.at_us / DAY_US * DAY_US;
+    fn link_at_midnight(&self, times: TickerTimes, known_to_us: Micros) -> Option<Link> {
+        let at_us = times.at_us / Micros::DAY * Micros::DAY;
         let is_due = times.restarts_daily
             && self.link?.at_us < at_us + REMEMBERED_US
             && at_us.saturating_sub(known_to_us) < REMEMBERED_US;

@@ -7,6 +7,7 @@ use crate::model::{IdRange, Source};
 use crate::region_updates::{RegionUpdate, Update};
 use crate::repairer::{Repairer, VenueRequest};
 use crate::session::{EVENTS_MAX, Feed};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_platform::clock::BootTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,7 +33,7 @@ impl LoneRepair {
             }
             FeedEvent::Trade(trade, _) => {
                 self.missing.remove(trade.id);
-                self.times_us.insert(trade.id, trade.at_us);
+                self.times_us.insert(trade.id, trade.at_us.0);
             }
             _ => {}
         }
@@ -42,7 +43,8 @@ impl LoneRepair {
         self.repairer.set_missing(now, self.missing.clone(), &IdSet::new());
         self.repairer.next_request(now, |ids: IdRange| {
             let before = self.times_us.range(..ids.first).next_back().map_or(0, |it| *it.1);
-            before..=self.times_us.range(ids.last..).next().map_or(u64::MAX, |it| *it.1)
+            Micros(before)
+                ..=self.times_us.range(ids.last..).next().map_or(Micros::MAX, |it| Micros(*it.1))
         })
     }
 

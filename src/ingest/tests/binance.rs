@@ -9,6 +9,7 @@ use crate::model::{Side, Symbol};
 use crate::test_util::{instrument, symbol};
 use crate::venue::binance::Binance;
 use crate::venue::{TradeCursor, VenueAdapter};
+use cryptorun_core::types::market_time::Micros;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -192,7 +193,8 @@ fn trades_are_listed_by_id_and_by_time() {
     assert_eq!(next.id, Some(202_791_190));
     let path = venue.trades_path(&btc, next).expect("a path");
     assert_eq!(path, "/api/v3/aggTrades?symbol=BTCUSDT&fromId=202791190&limit=1000");
-    let by_time = venue.trades_path(&btc, TradeCursor { at_us: 1_577_923_200_000_000, id: None });
+    let by_time =
+        venue.trades_path(&btc, TradeCursor { at_us: Micros(1_577_923_200_000_000), id: None });
     assert!(by_time.expect("a path").contains("startTime=1577923200000&"));
 }
 
@@ -236,7 +238,7 @@ fn unlisted_pair_is_set_aside_and_others_continue() {
     };
     assert_eq!(
         (trade.taker, trade.qty, trade.at_us),
-        (Side::Sell, 500_000, RECORDED_AT_MS * 1_000)
+        (Side::Sell, 500_000, Micros(RECORDED_AT_MS * 1_000))
     );
 }
 

@@ -74,13 +74,14 @@ impl Market {
             for event in std::mem::take(&mut self.harness.events) {
                 if let FeedEvent::Evidence { source, fact: Fact::Latest(latest) } = event {
                     let pair = self.pairs.binary_search(&source.symbol).unwrap();
-                    let before = self.trades[pair].partition_point(|it| it * 1_000 < latest.to_us);
+                    let before =
+                        self.trades[pair].partition_point(|it| it * 1_000 < latest.to_us.0);
                     assert!(
                         latest.last_id >= Some(before as u64),
                         "{source} {latest:?}, {:?}",
                         self.tickers
                     );
-                    self.proven_to_ms[pair] = latest.to_us / 1_000;
+                    self.proven_to_ms[pair] = latest.to_us.wall().0;
                 }
             }
         }

@@ -9,6 +9,7 @@ use crate::model::{Side, Symbol};
 use crate::test_util::symbol;
 use crate::venue::coinbase::Coinbase;
 use crate::venue::{TradeCursor, VenueAdapter};
+use cryptorun_core::types::market_time::Micros;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -153,7 +154,7 @@ fn missing_trades_are_requested_by_id() {
     for pair in venue.decode_instruments(&btc, PAIRS.as_bytes()).expect("pairs") {
         venue.set_instrument(pair);
     }
-    let path = |id| venue.trades_path(&btc, TradeCursor { at_us: 5, id });
+    let path = |id| venue.trades_path(&btc, TradeCursor { at_us: Micros(5), id });
     assert_eq!(path(Some(50)).as_deref(), Some("/products/BTC-USD/trades?limit=1000&after=1050"));
     assert_eq!(path(None), None, "the venue cannot list trades by time");
     let body = br#"[{"time":"2021-04-17T16:44:01Z","trade_id":51,"price":"6225.32000000","size":"0.1","side":"sell"},

@@ -11,6 +11,7 @@ use crate::venue::binance::Binance;
 use crate::venue::kraken::Kraken;
 use crate::venue::kraken::checksum::book_checksum;
 use crate::venue::okx::Okx;
+use cryptorun_core::types::market_time::Micros;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -37,7 +38,7 @@ fn set_aside_cause(harness: &IntakeHarness, name: &str) -> Option<SetAsideCause>
 
 /// Returns how far a pair's watermark trails the clock.
 fn watermark_lag_ms(harness: &IntakeHarness, name: &str) -> u64 {
-    harness.now.wall.0 - harness.symbol_report(name).watermark_us / 1_000
+    harness.now.wall.0 - harness.symbol_report(name).watermark_us.wall().0
 }
 
 fn trade_ids(harness: &IntakeHarness, name: &str) -> BTreeSet<u64> {
@@ -485,7 +486,7 @@ fn rest_snapshot_gives_no_quote_while_the_stream_is_stalled() {
     let (mut venue, mut harness) = BinanceVenue::open();
     let quote = |harness: &IntakeHarness| harness.symbol_report("BTC/USD").quote;
     run(&mut harness, 2, |harness| venue.respond(harness));
-    assert!(quote(&harness).is_some_and(|quote| quote.at_us >= START_MS * 1_000));
+    assert!(quote(&harness).is_some_and(|quote| quote.at_us >= Micros(START_MS * 1_000)));
     venue.last_update_id += 1; // Change the book at the venue without sending the update on the stream.
     run(&mut harness, 20, |harness| venue.respond(harness));
     assert_eq!(harness.end_reason, Some(EndReason::Stalled));

@@ -87,7 +87,7 @@ impl IntakeHarness {
 
     /// Changes the connection's pairs, as if their scope had just added them.
     pub fn follow(&mut self, symbols: &[Symbol]) {
-        let pair = FollowedPair { resume: None, since_us: self.now.wall.0 * 1000 };
+        let pair = FollowedPair { resume: None, since_us: self.now.wall.micros() };
         let pairs = symbols.iter().map(|it| (it.clone(), pair.clone())).collect();
         self.intake.follow(self.now, &pairs, &SeededRandom::new(1));
     }

@@ -7,6 +7,7 @@ use crate::test_util::source;
 use crate::venue::kraken::Kraken;
 use async_trait::async_trait;
 use bytes::Bytes;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::TokioClock;
 use cryptorun_platform::web::Web;
@@ -54,7 +55,7 @@ async fn ids_anywhere_in_a_long_span_are_found_in_few_requests() {
     let rest = RestClient::new(clock, venue.clone(), "http://rest", limits).unwrap();
     let history = VenueHistory::new(Box::new(Kraken::new(10)), Arc::new(rest));
     let find = async |first| {
-        let times = START_S * 1_000_000..=(START_S + NEWEST_TRADE_ID) * 1_000_000;
+        let times = Micros::secs(START_S)..=Micros::secs(START_S + NEWEST_TRADE_ID);
         history.trades_by_id(&source(), IdRange { first, last: first + 2 }, times).await
     };
     for first in [1, 1_001, 123_456, NEWEST_TRADE_ID - 2] {

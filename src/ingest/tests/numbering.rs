@@ -12,6 +12,7 @@ use crate::settings::VenueSettings;
 use crate::stream::{ConfirmationTiming, LIST_LAG_US, Stream};
 use crate::test_util::{LoneRepair, instrument, source, trade};
 use crate::venue::{Channel, Paging, TradeCursor, TradePage, VenueAdapter};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_platform::clock::BootTime;
 use std::time::Duration;
 
@@ -55,8 +56,8 @@ impl Market {
         market
     }
 
-    fn now_us(&self) -> u64 {
-        self.now.0 / 1000
+    fn now_us(&self) -> Micros {
+        Micros(self.now.0 / 1000)
     }
 
     /// Simulates `seconds` seconds with `trades` trades per second. The venue's time on the connection advances even
@@ -71,14 +72,14 @@ impl Market {
                 self.subscriptions += 1;
             }
             for n in 0..trades {
-                let new = Trade { at_us: now_us + n, ..trade(self.next_id) };
+                let new = Trade { at_us: now_us + Micros(n), ..trade(self.next_id) };
                 self.next_id += 1;
                 self.trades.push(new.clone());
                 if self.is_streamed {
                     self.stream.on_trade(now, new, &mut out);
                 }
             }
-            self.stream.advance_watermark(now, now_us, 0, &mut out);
+            self.stream.advance_watermark(now, now_us, Micros::ZERO, &mut out);
             self.stream.review_gaps(now, self.venue.as_ref(), &mut out);
             if let Some((priority, _)) =
                 self.stream.confirmation_due(now, ConfirmationTiming::at(now_us))
@@ -154,9 +155,10 @@ impl Market {
         let listed = self.trades[self.listed_from..].iter().cloned();
         let (mut trades, full): (Vec<Trade>, _) = match self.venue.capabilities().paging {
             _ if is_latest => (listed.rev().take(50).collect(), usize::MAX),
-            Paging::ByTime => {
-                (listed.filter(|it| it.at_us * 1000 > number("since=")).take(1000).collect(), 1000)
-            }
+            Paging::ByTime => (
+                listed.filter(|it| it.at_us * 1000 > Micros(number("since="))).take(1000).collect(),
+                1000,
+            ),
             Paging::Forwards(_) => {
                 (listed.filter(|it| it.id >= number("fromId=")).take(1000).collect(), 1000)
             }
@@ -241,7 +243,7 @@ fn quiet_pair_is_confirmed_promptly_and_busy_pair_never() {
     market.run(103, 1);
     assert_eq!(market.confirmations(), []);
     market.run(11, 0);
-    assert!(market.confirmations().last().unwrap().to_us >= 600_120_000_000);
+    assert!(market.confirmations().last().unwrap().to_us >= Micros(600_120_000_000));
     market.run(600, 0);
     assert!((55..=65).contains(&market.confirmations().len()) && market.subscriptions == 1);
 }
@@ -319,7 +321,7 @@ fn one_wrongly_dated_frame_is_not_taken_for_an_id_restart() {
         market.run(30, 0);
         market.assert_every_trade_once_and_in_order();
         assert!(market.unissued_and_lost_ids().0.is_empty());
-        assert!(market.confirmations().last().unwrap().to_us + 15_000_000 > market.now_us());
+        assert!(market.confirmations().last().unwrap().to_us + Micros::secs(15) > market.now_us());
     }
 }
 
@@ -329,7 +331,7 @@ fn new_worker_adopts_the_id_series_of_another_region() {
     let (now, mut out) = (BootTime::default(), Vec::new());
     stream.on_region_evidence(
         now,
-        Fact::SeriesBegan(TradeIdAndTime { id: SERIES_SPAN + 1, at_us: 1 }),
+        Fact::SeriesBegan(TradeIdAndTime { id: SERIES_SPAN + 1, at_us: Micros(1) }),
         &mut out,
     );
     stream.on_trade(now, trade(700), &mut out);

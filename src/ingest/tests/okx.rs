@@ -8,6 +8,7 @@ use crate::model::{IdRange, Symbol};
 use crate::test_util::symbol;
 use crate::venue::Channel;
 use crate::venue::okx::Okx;
+use cryptorun_core::types::market_time::Micros;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -117,7 +118,7 @@ fn sequence_gaps_are_detected_and_sequence_resets_are_accepted() {
     }
     assert_eq!(harness.gaps(), [FeedGap::Trades(IdRange { first: 8, last: 9 })]);
     let venue = harness.intake.venue();
-    let from = venue.capabilities().paging.cursor(IdRange { first: 8, last: 9 }, 0);
+    let from = venue.capabilities().paging.cursor(IdRange { first: 8, last: 9 }, Micros::ZERO);
     let path = venue.trades_path(&"BTC/USD".parse().unwrap(), from).unwrap();
     assert!(path.ends_with("instId=BTC-USD&type=1&after=108&limit=100"));
     harness

@@ -7,6 +7,7 @@ use crate::region_updates::{RegionUpdate, Update};
 use crate::sequence::ResumePoints;
 use crate::test_util::{source, symbol, trade};
 use crate::venue::kraken::Kraken;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::BootTime;
 
@@ -31,14 +32,14 @@ fn disconnected_feed_continues_with_trades_from_other_regions() {
         [from_region(5), from_region(6)]
     );
     let complete = |at_us| Update::Complete { source: source(), at_us };
-    let watermark = FeedEvent::Watermark { source: source(), at_us: 6_500_000 };
-    assert_eq!(apply(complete(6_500_000)), [watermark]);
-    assert_eq!(apply(complete(200_000_000)), [], "a future time must not move the watermark");
+    let watermark = FeedEvent::Watermark { source: source(), at_us: Micros(6_500_000) };
+    assert_eq!(apply(complete(Micros(6_500_000))), [watermark]);
+    assert_eq!(apply(complete(Micros::secs(200))), [], "a future time must not move the watermark");
     // The other region also lacks trade 7. The gap holds back the watermark until the trade arrives.
     let gap = FeedGap::Trades(IdRange { first: 7, last: 7 });
     let opened = FeedEvent::GapOpened { source: source(), gap };
     assert_eq!(apply(Update::Trades(vec![trade(8)])), [opened, from_region(8)]);
-    assert_eq!(apply(complete(9_000_000)), []);
+    assert_eq!(apply(complete(Micros::secs(9))), []);
     let closed = FeedEvent::GapClosed { source: source(), gap };
     assert_eq!(apply(Update::Trades(vec![trade(7)])), [from_region(7), closed]);
     // A trade that was already seen is ignored in `Update::Trades`, but emitted again in `Update::Corrected`.

@@ -2,6 +2,7 @@
 //! README, and were measured with independent code.
 
 use crate::test_util::{instrument, symbol};
+use cryptorun_core::types::market_time::Micros;
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
@@ -259,6 +260,6 @@ fn parse_json_fixed(number: &Value, scale: u8) -> Option<i64> {
     parse_fixed(&number.to_string(), scale).ok()
 }
 
-fn time(text: &Value) -> Option<u64> {
+fn time(text: &Value) -> Option<Micros> {
     crate::venue_time::rfc3339_us(text.as_str()?)
 }

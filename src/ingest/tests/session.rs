@@ -6,6 +6,7 @@ use crate::feed::{
     BookGap, ConnectionPhase, Fact, FeedEvent, FeedGap, FeedReport, SymbolState, Via,
 };
 use crate::test_util::{self, source, symbol};
+use cryptorun_core::types::market_time::Micros;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -339,8 +340,9 @@ fn trades(kind: &str, ids: impl IntoIterator<Item = u64>) -> Value {
 
 /// Returns stored trades that end at id 20 and lack the ids 11 to 13.
 fn resume_point_with_gap() -> ResumePoint {
-    let gap = MissingIds { ids: IdRange { first: 11, last: 13 }, since_us: START_MS * 1_000 };
-    let last = TradeIdAndTime { id: 20, at_us: START_MS * 1_000 + 20_000_000 };
+    let gap =
+        MissingIds { ids: IdRange { first: 11, last: 13 }, since_us: Micros(START_MS * 1_000) };
+    let last = TradeIdAndTime { id: 20, at_us: Micros(START_MS * 1_000 + 20_000_000) };
     ResumePoint { last, missing: vec![gap] }
 }
 
@@ -379,7 +381,7 @@ async fn feed_goes_live_and_deduplicates_snapshot_trades() {
     assert!(report.maintenance.is_none() && report.summary(BootTime::default()).live);
     let mark = venue.event().await;
     assert!(
-        matches!(mark, FeedEvent::Watermark { at_us, .. } if at_us == START_MS * 1_000 + 4_000_000)
+        matches!(mark, FeedEvent::Watermark { at_us, .. } if at_us == Micros(START_MS * 1_000 + 4_000_000))
     );
     venue.stop.cancel();
     connection.wait_for_close().await;
@@ -399,7 +401,7 @@ async fn gap_is_reported_and_filled_before_the_watermark_advances() {
     assert_eq!(venue.trade_ids(4).await, [6, 3, 4, 5]);
     assert!(matches!(venue.event().await, FeedEvent::GapClosed { gap: named, .. } if named == gap));
     assert!(matches!(venue.event().await, FeedEvent::Watermark { at_us, .. }
-        if at_us == START_MS * 1_000 + 6_000_000));
+        if at_us == Micros(START_MS * 1_000 + 6_000_000)));
     connection.send(trades("update", [7])).await;
     assert_eq!(venue.trade_ids(1).await, [7]);
     let requests = venue.rest.requested_paths.lock().expect("a lock").clone();
@@ -429,7 +431,10 @@ async fn gap_from_before_a_restart_stays_open() {
     connection.send(trades("snapshot", [21])).await;
     let report = venue.wait_for_report(|report| btc_report(report).trades == 1).await;
     assert!(matches!(btc_report(&report).state, SymbolState::Gap { .. }));
-    assert_eq!((btc_report(&report).ids_missing, btc_report(&report).watermark_us), (3, 0));
+    assert_eq!(
+        (btc_report(&report).ids_missing, btc_report(&report).watermark_us),
+        (3, Micros::ZERO)
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -545,7 +550,7 @@ async fn pongs_without_market_data_stop_advancing_the_watermark() {
     let mut marks = Vec::new();
     while let Ok(event) = venue.events.try_recv() {
         if let FeedEvent::Watermark { at_us, .. } = event {
-            marks.push(at_us / 1_000_000 - START_MS / 1_000);
+            marks.push(at_us / Micros::SECOND - START_MS / 1_000);
         }
     }
     assert_eq!(marks, [1, 2, 3]);
@@ -676,7 +681,7 @@ async fn history_query_fails_until_the_list_covers_the_minute() {
     let history = VenueHistory::new(Box::new(Kraken::new(10)), Arc::new(rest));
     let from_us = START_MS * 1_000;
     let source = source();
-    let minute = || history.trades(&source, from_us, from_us + 60_000_000);
+    let minute = || history.trades(&source, Micros(from_us), Micros(from_us + 60_000_000));
     assert!(minute().await.is_err(), "the sixtieth second may have had trades");
     mock_rest.list_trades(1..=60);
     assert_eq!(minute().await.expect("a whole minute").len(), 59);
@@ -775,7 +780,7 @@ async fn a_venue_clock_far_ahead_moves_no_watermark() {
     connection.send(json!({"method":"pong","time_out":"2027-01-01T00:00:00.000000Z"})).await;
     assert_eq!(venue.trade_ids(1).await, [1]);
     assert!(matches!(venue.event().await, FeedEvent::Watermark { at_us, .. }
-        if at_us == START_MS * 1_000 + 1_000_000));
+        if at_us == Micros(START_MS * 1_000 + 1_000_000)));
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,6 +2,7 @@
 //! the pairs of a running connection.
 
 use crate::feed::{Fact, FeedEvent, FeedGap};
+use cryptorun_core::types::market_time::Micros;
 
 use super::harness::IntakeHarness;
 use crate::intake::{FetchKind, IntakeAction};
@@ -221,12 +222,11 @@ fn new_listing_is_subscribed_within_seconds_although_the_first_list_lacks_it() {
 
 #[test]
 fn absence_is_repaired_only_if_it_is_short_and_small() {
-    const DAY_US: u64 = 86_400_000_000;
     let last = trade(100).id_and_time();
-    let first_event_after = |gap_us: u64, absent_for_us: Option<u64>, missed: u64| {
+    let first_event_after = |gap_us: Micros, absent_for_us: Option<Micros>, missed: u64| {
         let mut stream =
             Stream::of_trades(source(), Some(&ResumePoint { last, missing: Vec::new() }));
-        stream.set_followed_since(absent_for_us.map_or(0, |us| last.at_us + us));
+        stream.set_followed_since(absent_for_us.map_or(Micros::ZERO, |us| last.at_us + us));
         let (next, mut out) =
             (Trade { at_us: last.at_us + gap_us, ..trade(101 + missed) }, Vec::new());
         stream.on_trade(BootTime::default(), next, &mut out);
@@ -234,20 +234,21 @@ fn absence_is_repaired_only_if_it_is_short_and_small() {
         let IntakeAction::Emit(event) = out.remove(0) else { panic!("no event") };
         (event, report.ids_missing)
     };
-    let first_event = |absent_for_us, missed| first_event_after(30 * DAY_US, absent_for_us, missed);
+    let first_event =
+        |absent_for_us, missed| first_event_after(30 * Micros::DAY, absent_for_us, missed);
     let ids = |missed: u64| IdRange { first: 101, last: 100 + missed };
     let repaired = |n| (FeedEvent::GapOpened { source: source(), gap: FeedGap::Trades(ids(n)) }, n);
     let skipped =
         |n| (FeedEvent::Evidence { source: source(), fact: Fact::NotRecorded(ids(n)) }, 0);
-    assert_eq!(first_event(Some(7 * DAY_US), 10_000), repaired(10_000));
-    assert_eq!(first_event(Some(DAY_US), 300_030), skipped(300_030));
+    assert_eq!(first_event(Some(7 * Micros::DAY), 10_000), repaired(10_000));
+    assert_eq!(first_event(Some(Micros::DAY), 300_030), skipped(300_030));
     assert_eq!(
-        first_event(Some(DAY_US), 300_000),
+        first_event(Some(Micros::DAY), 300_000),
         repaired(300_000),
         "29 of 30 days are an outage"
     );
-    assert_eq!(first_event(Some(8 * DAY_US), 3), skipped(3));
-    assert_eq!(first_event_after(DAY_US, Some(DAY_US), 10_000), repaired(10_000));
-    assert_eq!(first_event_after(DAY_US, Some(DAY_US), 10_001), skipped(10_001));
+    assert_eq!(first_event(Some(8 * Micros::DAY), 3), skipped(3));
+    assert_eq!(first_event_after(Micros::DAY, Some(Micros::DAY), 10_000), repaired(10_000));
+    assert_eq!(first_event_after(Micros::DAY, Some(Micros::DAY), 10_001), skipped(10_001));
     assert_eq!(first_event(None, 1_000_000), repaired(1_000_000), "an outage is always repaired");
 }

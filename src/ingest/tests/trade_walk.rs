@@ -7,6 +7,7 @@ use crate::rest::RestClient;
 use crate::settings::VenueSettings;
 use async_trait::async_trait;
 use bytes::Bytes;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::TokioClock;
 use cryptorun_platform::web::Web;
@@ -85,8 +86,9 @@ async fn walk(
     );
     let history = VenueHistory::new(adapter, Arc::new(rest.unwrap()));
     let source = Source { venue, symbol: "BTC/USD".parse().unwrap() };
-    let mut walk =
-        TradeWalk::new((START_S + ids.start) * 1_000_000..(START_S + ids.end) * 1_000_000);
+    let mut walk = TradeWalk::new(
+        Micros((START_S + ids.start) * 1_000_000)..Micros((START_S + ids.end) * 1_000_000),
+    );
     let (mut found, mut requests) = (Vec::new(), 0);
     while !walk.is_done() {
         let left = walk.thousandths_left();

@@ -9,6 +9,8 @@ pub(super) mod spec;
 mod tickers;
 
 use crate::fields::{FieldParser, parse_json, readable_rows, scale_of_step, symbol_of_assets};
+use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::time::WallTime;
 use spec::{PAGE_SIZE, binance_pair_name};
 use std::collections::BTreeMap;
 
@@ -161,7 +163,7 @@ impl Binance {
 
 fn parse_trade(instrument: &Instrument, data: &TradeData<'_>) -> Result<Trade, DecodeError> {
     let taker = if data.m { Side::Sell } else { Side::Buy };
-    let at_us = data.at_ms.checked_mul(1_000);
+    let at_us = data.at_ms.checked_mul(1_000).map(Micros);
     let fields = FieldParser { channel: Channel::Trade, instrument };
     fields.trade(VenueId::Binance, data.a, (data.p, data.q), Some(taker), at_us)
 }
@@ -230,7 +232,7 @@ impl VenueAdapter for Binance {
                     asks: parse_levels(pair, &data.a, false)?,
                     checksum: None,
                     update_range: Some(UpdateRange { after, last: data.last }),
-                    at_us: Some(data.at_ms.saturating_mul(1_000)),
+                    at_us: Some(WallTime(data.at_ms).micros()),
                 }));
             }
             Some(kind) if kind == "bookTicker" || kind.starts_with("kline") => {
@@ -252,7 +254,7 @@ impl VenueAdapter for Binance {
     fn trades_path(&self, symbol: &Symbol, from: TradeCursor) -> Option<String> {
         let from = match from.id {
             Some(id) => format!("fromId={id}"),
-            None => format!("startTime={}", from.at_us / 1_000),
+            None => format!("startTime={}", from.at_us.wall().0),
         };
         Some(format!(
             "/api/v3/aggTrades?symbol={}&{from}&limit={PAGE_SIZE}",

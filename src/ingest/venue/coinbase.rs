@@ -12,6 +12,7 @@ use crate::fields::{
     FieldParser, format_dashed, parse_array, parse_dashed, parse_json, readable_rows,
     scale_of_step, symbol_of_assets,
 };
+use cryptorun_core::types::market_time::Micros;
 use spec::PAGE_SIZE;
 use std::collections::BTreeMap;
 
@@ -162,7 +163,7 @@ impl Coinbase {
     fn decode_books(
         &self,
         envelope: &Envelope<'_>,
-        at_us: Option<u64>,
+        at_us: Option<Micros>,
         out: &mut Vec<VenueEvent>,
     ) -> Result<(), DecodeError> {
         let channel = Channel::Book;

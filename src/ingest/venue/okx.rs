@@ -13,6 +13,7 @@ use crate::fields::{
     FieldParser, format_dashed, parse_array, parse_dashed, parse_json, readable_rows,
     scale_of_step, symbol_of_assets,
 };
+use cryptorun_core::types::market_time::Micros;
 use spec::{CHECKSUM_LEVELS, DISCONNECT_NOTICE_CODE, PAGE_SIZE};
 use std::collections::BTreeMap;
 
@@ -100,8 +101,8 @@ struct RestEnvelope<'a> {
     data: Option<&'a RawValue>,
 }
 
-fn millis_to_us(text: &str) -> Option<u64> {
-    text.parse::<u64>().ok()?.checked_mul(1_000)
+fn millis_to_us(text: &str) -> Option<Micros> {
+    text.parse::<u64>().ok()?.checked_mul(1_000).map(Micros)
 }
 
 fn parse_rest_response<'a, T: Deserialize<'a>>(

@@ -4,6 +4,7 @@ use super::{VenueAdapter, binance, coinbase, kraken, okx};
 use crate::candles::{CandleApi, CandleOffer};
 use crate::model::{Symbol, VenueId};
 use crate::tickers::TickerApi;
+use cryptorun_core::types::market_time::Micros;
 
 pub struct VenueSpec {
     /// The venue's name in messages.
@@ -15,7 +16,7 @@ pub struct VenueSpec {
     /// The values of the setting `depth`; empty if the venue's books have no choice of depth.
     pub book_depths: &'static [u16],
     /// By how much a trade's timestamp may differ between the WebSocket stream and REST.
-    pub time_tolerance_us: u64,
+    pub time_tolerance_us: Micros,
     /// Of two venues whose prices are equally good, the one with the lower number is preferred.
     pub priority: u8,
     /// The advice for a user who asks for earlier trades than REST lists, if the venue has another source of them.

@@ -12,7 +12,6 @@ use cryptorun_archive::delta::note::{BreakNote, VersionNote};
 use cryptorun_archive::import::batch::format_import_id;
 use cryptorun_archive::import::source::VenueName;
 use cryptorun_archive::interval::Interval;
-use cryptorun_core::types::time::WallTime;
 use serde::Deserialize;
 
 #[derive(Deserialize)]
@@ -42,7 +41,7 @@ pub(super) async fn decide(
     }
     let (id, venue) = (scope.sink.scope(), venue.to_string());
     ensure_residency(&api, id, &venue, &symbol)?;
-    let time = WallTime(Interval::Minute.floor(time.0 * 1000) / 1000);
+    let time = Interval::Minute.floor(time.micros()).wall();
     let decision = BreakDecision { venue, symbol: symbol.to_string(), time, verdict };
     // The audit log reaches regions that residency may exclude.
     let is_resident = api.session.directive(id).is_none_or(|it| it.residency.is_some());

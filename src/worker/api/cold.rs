@@ -65,7 +65,7 @@ pub(super) async fn mark_lost(
 async fn mark_file_lost(ApiCall { api, peer }: ApiCall, q: LostQuery) -> ApiResult<Json<LostFile>> {
     let (handle, replica) = writable_tables(&api, &q.scope)?;
     let scope = handle.sink.scope();
-    let times = |file: &DataFile| (WallTime(file.first_us / 1000), WallTime(file.last_us / 1000));
+    let times = |file: &DataFile| (file.first_us.wall(), file.last_us.wall());
     let (table, file) = match replica.marked_lost(&q.file).await? {
         Some(marked) => marked,
         None => {

@@ -13,7 +13,8 @@ use crate::tiers::hot::{
 };
 use axum::Json;
 use axum::extract::State;
-use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{
     BestPrices, HotComparison, HotPairs, HotQuote, HotReconciliation, HotStream, HotTrade,
     HotTraffic, IdSpan,
@@ -91,7 +92,7 @@ fn describe_stream(api: &WorkerApi, view: StreamView) -> HotStream {
         symbol: view.source.symbol.to_string(),
         last: view.last_id,
         proven_to: Some(proven_to),
-        watermark: WallTime(view.watermark_us / 1000),
+        watermark: view.watermark_us.wall(),
         staleness: api.age(proven_to),
         lag: api.hot.lag(&view.source).into(),
         trades: view.count as u64,
@@ -236,7 +237,7 @@ fn describe_quote(api: &WorkerApi, source: &Source, offer: Option<SourcedQuote>)
     };
     let doubted = offer.as_ref().map_or(Millis::ZERO, |offer| offer.unverified_for.into());
     let delay = offer.as_ref().and_then(|offer| offer.delay).map(Into::into);
-    let timing_uncertain = api.hot.clock_error_us().unsigned_abs() > UNCERTAIN_CLOCK_ERROR_US;
+    let timing_uncertain = api.hot.clock_error_us().unsigned_abs() > UNCERTAIN_CLOCK_ERROR_US.0;
     let best = offer.map(|SourcedQuote { quote, via, .. }| {
         let price = |level: BookLevel| render(level.price.into(), quote.price_scale);
         let quantity = |level: BookLevel| render(level.qty.into(), quote.qty_scale);
@@ -245,7 +246,7 @@ fn describe_quote(api: &WorkerApi, source: &Source, offer: Option<SourcedQuote>)
             bid_quantity: quantity(quote.bid),
             ask: price(quote.ask),
             ask_quantity: quantity(quote.ask),
-            at: (quote.at_us > 0).then_some(WallTime(quote.at_us / 1000)),
+            at: (quote.at_us > Micros::ZERO).then_some(quote.at_us.wall()),
             via: via.to_string(),
         }
     });

@@ -24,8 +24,9 @@ use cryptorun_archive::responses::ImportProgress;
 use cryptorun_archive::tables::candles::CandleOrigin;
 use cryptorun_core::model::data_act::{IMPORT, REVERT_IMPORT, REVERT_OWN_IMPORT};
 use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::symbol::Symbol;
-use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{ImportedRows, Problem};
 use cryptorun_platform::net::Peer;
 use serde::Deserialize;
@@ -36,7 +37,7 @@ const AUDITED_SOURCES_MAX: usize = 10;
 const NAME_CHARS_MAX: usize = 200;
 /// If a source has no live trades yet, imports must not cover this most recent span of time, which is left to the live
 /// feed.
-const RESERVED_FOR_LIVE_FEED_US: u64 = 60_000_000;
+const RESERVED_FOR_LIVE_FEED_US: Micros = Micros::MINUTE;
 /// An open import counts as unfinished after this long without a batch, which is longer than a request may take.
 const CLIENT_SILENCE_MAX: Millis = Millis::mins(2);
 /// For this long after its start, an import can be reverted by its user without approval.
@@ -127,7 +128,7 @@ pub(super) async fn import(
         replica.cold.versions.run_blocking(decode).await.ok_or(BatchImportError::NotWriter)??;
     let sources = groups.iter().map(Group::source).collect();
     let (groups, left_out) = compare_with_stored(&call, handle, groups, q.skip_conflicts).await?;
-    let recent_us = (api.session.cluster_time().0 * 1000).saturating_sub(RESERVED_FOR_LIVE_FEED_US);
+    let recent_us = api.session.cluster_time().micros().saturating_sub(RESERVED_FOR_LIVE_FEED_US);
     let live_from = |source| {
         (ToString::to_string(source), api.hot.ledger().first_time_us(source).unwrap_or(recent_us))
     };
@@ -159,7 +160,7 @@ pub(super) async fn import_candles(
         ensure_residency(api, handle.sink.scope(), venue, symbol)?;
     }
     let sources = groups.iter().map(CandleGroup::source).collect();
-    let now_us = api.session.cluster_time().0 * 1000;
+    let now_us = api.session.cluster_time().micros();
     groups.iter().try_for_each(|it| it.validate(now_us)).map_err(BatchImportError::from)?;
     let (groups, left_out) = compare_with_stored(&call, handle, groups, q.skip_conflicts).await?;
     let batch = CandleBatch {
@@ -375,9 +376,9 @@ pub(super) fn validate_group(api: &WorkerApi, scope: &ScopeId, group: &Group) ->
     let (name, venue) = (group.source(), group.venue.as_str());
     ensure_residency(api, scope, venue, &group.symbol)?;
     let live = live_source(api, venue, &group.symbol);
-    let latest_us = api.session.cluster_time().0 * 1000 + FUTURE_TOLERANCE_US;
+    let latest_us = api.session.cluster_time().micros() + FUTURE_TOLERANCE_US;
     if let Some(at_us) = group.trades.times_us().iter().find(|it| **it > latest_us) {
-        let at = WallTime(at_us / 1000);
+        let at = at_us.wall();
         let text = format!("{name}: {at} is in the future; check --unit and --zone");
         return Err(problem(400, "future_time", text));
     }

@@ -20,11 +20,11 @@ use crate::tiers::cold::TRADES;
 use axum::http::HeaderMap;
 use axum::response::Response;
 use cryptorun_archive::file::scan::Selection;
-use cryptorun_archive::interval::Interval;
 use cryptorun_archive::series::IntervalCandle;
 use cryptorun_archive::tables::trades::TableTrade;
 use cryptorun_archive::tables::trades::synthetic_ids::synthetic_id_at;
 use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_platform::net::Peer;
 use futures_util::stream::{self, StreamExt};
 use parameters::{RowsQuery, time};
@@ -62,8 +62,8 @@ pub(super) async fn candles(
         (None, _) => RowLimit::All,
     };
     let latest = |intervals: u64| {
-        let end = interval.ceil(selection.times.end.min(at.unwrap_or(now).0 * 1000 + 1));
-        end.saturating_sub(intervals.saturating_mul(interval.micros()))..selection.times.end
+        let end = interval.ceil(selection.times.end.min(at.unwrap_or(now).micros() + Micros(1)));
+        end.saturating_sub(interval.micros().saturating_mul(intervals))..selection.times.end
     };
     // Choose the time range whose quality the response header reports. Without `since`, that is the last `limit`
     // intervals. Older rows may also be returned, and each reports its own quality.
@@ -116,18 +116,19 @@ pub(super) async fn trades(
         (api.readable_group_scopes(&peer, q.group.as_deref(), false)?, time(q.at.as_deref(), now)?);
     let mut selection = q.selection(&api.hot, now)?;
     if q.since.is_none() {
-        let end_us = selection.times.end.min(at.unwrap_or(now).0 * 1000);
-        selection.times.start = end_us.saturating_sub(Interval::Hour.micros());
+        let end_us = selection.times.end.min(at.unwrap_or(now).micros());
+        selection.times.start = end_us.saturating_sub(Micros::HOUR);
     }
     let history = api.history(&scopes, at).await?.ok_or(QueryError::Stopped)?;
     api.ensure_stored(&scopes, &selection, &[], Some(&history))?;
     let watermark = api.provenance(&scopes.main).watermark;
     // Only trades from around the time of the table's last version or later can be missing from the table, so the event
     // log is read only for such times.
-    let written_us = history.versions.get(TRADES).map_or(0, |(_, at)| at.0.min(watermark.0) * 1000);
+    let written_us =
+        history.versions.get(TRADES).map_or(Micros::ZERO, |(_, at)| watermark.min(*at).micros());
     let reads_live = at.is_none()
         && api.check_tier(&peer, Tier::Hot).is_ok()
-        && selection.times.end.saturating_add(Interval::Hour.micros()) > written_us;
+        && selection.times.end.saturating_add(Micros::HOUR) > written_us;
     let (tables, selected) = (history.clone(), selection.clone());
     let mut stored = api.budget.run(move || tables.trades(selected)).await?;
     let live_rows = if reads_live { LIVE_PAGE_TRADES as u64 } else { 0 };
@@ -137,7 +138,11 @@ pub(super) async fn trades(
     let with_candles = api.readable_group_scopes(&peer, q.group.as_deref(), at.is_none())?;
     warnings::add_breaks(&mut origin, api.price_breaks(&with_candles, selection.clone(), at).await);
     let newest = |source: &Source| {
-        history.ids.get(&source.to_string())?.within(&IdSet::span(0, synthetic_id_at(0) - 1)).last()
+        history
+            .ids
+            .get(&source.to_string())?
+            .within(&IdSet::span(0, synthetic_id_at(Micros::ZERO) - 1))
+            .last()
     };
     let followed = scopes.main.sources.current();
     let live = followed.iter().filter(|it| reads_live && is_source_selected(&selection, it));

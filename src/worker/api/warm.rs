@@ -22,6 +22,7 @@ use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::series::IntervalCandle;
 use cryptorun_client::session::state::ClockState;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::DataVerdict;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{CandleRow, Candles as CandlesAnswer, WarmCache, WarmDigest};
@@ -54,15 +55,15 @@ pub(super) async fn candles(
     let handle = api.scope_for_rows(&peer, q.scope.as_deref(), q.group.as_deref())?;
     let candles = handle.candles()?;
     let source = parse_source(&api.hot, q.venue.as_deref(), &q.symbol)?;
-    let at = |text: &Option<String>, default: u64| match text {
+    let at = |text: &Option<String>, default: Micros| match text {
         None => Ok(default),
         Some(text) => text
             .parse::<u64>()
             .or_else(|_| parse_past_time(text, api.session.reader_time()).map(|at| at.0))
-            .map(|ms| ms.saturating_mul(1000))
+            .map(|ms| WallTime(ms).micros())
             .map_err(|reason| problem(400, "malformed_time", reason)),
     };
-    let (from, to) = (at(&q.from, 0)?, at(&q.to, i64::MAX.cast_unsigned())?);
+    let (from, to) = (at(&q.from, Micros::ZERO)?, at(&q.to, Micros(i64::MAX.cast_unsigned()))?);
     if let Some(min) = q.min_position {
         let wait = Duration::from_millis(q.wait_ms.unwrap_or(0)).min(POSITION_WAIT_MAX);
         wait_for_position(&handle.sink, min, wait).await?;
@@ -103,7 +104,7 @@ pub(super) async fn candles(
     steps.add(&marked);
     let mut breaks = Vec::new();
     if let Some((first, last)) = marked.first().zip(marked.last())
-        && (!steps.is_empty() || previous.is_none() && from > 0)
+        && (!steps.is_empty() || previous.is_none() && from > Micros::ZERO)
     {
         let scopes = api.readable_group_scopes(&peer, Some(&handle.sink.scope().group), true)?;
         let times = first.candle.open_us..last.times_us().end;
@@ -117,7 +118,7 @@ pub(super) async fn candles(
     };
     let answer = CandlesAnswer {
         warnings: warnings::of_breaks(&breaks).into_iter().collect(),
-        withheld: withheld_us.into_iter().map(|open_us| WallTime(open_us / 1000)).collect(),
+        withheld: withheld_us.into_iter().map(|open_us| open_us.wall()).collect(),
         authority: provenance.authority.to_owned(),
         token: provenance.token,
         position,
@@ -183,7 +184,7 @@ pub(super) fn candle_row(candle: &Candle, verdict: DataVerdict) -> CandleRow {
     CandleRow {
         venue: candle.source.venue.to_string(),
         symbol: candle.source.symbol.to_string(),
-        open_time: WallTime(candle.open_us / 1000),
+        open_time: candle.open_us.wall(),
         open: price(candle.open),
         high: price(candle.high),
         low: price(candle.low),

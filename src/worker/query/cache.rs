@@ -9,6 +9,7 @@ use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::tables::candles::TableCandle;
 use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Hash;
 use cryptorun_platform::lock;
 use std::collections::{BTreeMap, VecDeque};
@@ -39,7 +40,7 @@ type CachedCovers = (Arc<ExternalSpans>, Arc<ExternalCovers>);
 /// The candles of all sources that one file has for an interval and a time range.
 struct CachedPart {
     key: (Hash, Interval),
-    times: Range<u64>,
+    times: Range<Micros>,
     rows: Arc<Vec<TableCandle>>,
 }
 
@@ -53,7 +54,8 @@ impl FileCache {
         read: impl FnOnce(&Selection) -> Result<Vec<TableCandle>, FileError>,
     ) -> Result<Arc<Vec<TableCandle>>, FileError> {
         let (key, times) = ((file.hash, interval), &selection.times);
-        let wanted = times.start.max(file.first_us)..times.end.min(file.last_us.saturating_add(1));
+        let wanted =
+            times.start.max(file.first_us)..times.end.min(file.last_us.saturating_add(Micros(1)));
         Ok(match (self.find(key, &wanted), cached_unit(interval, selection)) {
             (Some(rows), _) => rows,
             (None, Some(unit)) => {
@@ -86,7 +88,7 @@ impl FileCache {
         Arc::clone(lock(&self.comparisons).entry(scope.clone()).or_default())
     }
 
-    fn find(&self, key: (Hash, Interval), times: &Range<u64>) -> Option<Arc<Vec<TableCandle>>> {
+    fn find(&self, key: (Hash, Interval), times: &Range<Micros>) -> Option<Arc<Vec<TableCandle>>> {
         let mut parts = lock(&self.parts);
         let has_all = |it: &CachedPart| {
             it.key == key && it.times.start <= times.start && times.end <= it.times.end
@@ -133,6 +135,6 @@ fn cached_unit(interval: Interval, selection: &Selection) -> Option<Interval> {
         return is_short.then_some(Interval::Day);
     }
     let is_wide = symbols.is_empty() || symbols.len() >= CACHED_SYMBOLS_MIN;
-    let is_short = times.end <= Interval::Hour.floor(times.start) + Interval::Hour.micros();
+    let is_short = times.end <= Interval::Hour.floor(times.start) + Micros::HOUR;
     (is_wide && is_short).then_some(Interval::Hour)
 }

@@ -8,7 +8,9 @@ use super::history::TableSnapshot;
 use super::import_doubts::ImportedSource;
 use super::timelines::{self, QualitySummary};
 use crate::ingest::ids::IdSet;
-use crate::ingest::model::{IdRange, Source};
+use crate::ingest::ids::MinuteSet;
+use crate::ingest::ids::MinuteSpan;
+use crate::ingest::model::Source;
 use crate::tiers::cold;
 use crate::tiers::cold::closed::{self, first_unclosed_minute, to_table_candle};
 use crate::tiers::hot::HotTier;
@@ -21,6 +23,7 @@ use cryptorun_archive::interval::Interval;
 use cryptorun_archive::series;
 use cryptorun_archive::series::IntervalCandle;
 use cryptorun_archive::tables::candles::TableCandle;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::quality::{DataVerdict, UnprovenReason};
 use cryptorun_core::types::symbol::Symbol;
@@ -28,8 +31,6 @@ use cryptorun_core::types::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::OnceLock;
-
-const MINUTE_US: u64 = 60_000_000;
 
 pub struct CandleReader {
     pub(super) warm: Option<CandleStoreHandle>,
@@ -47,20 +48,20 @@ pub struct CandleReader {
     /// 0.4.0 do not.
     has_completeness_proofs: bool,
     /// By source, the minutes that the tables lack or have in an older revision; `None` if too many to list.
-    revised_minutes: OnceLock<Option<BTreeMap<Source, IdSet>>>,
+    revised_minutes: OnceLock<Option<BTreeMap<Source, MinuteSet>>>,
     /// The current time. For a source that exists only in the cold tables, a candle counts as closed if it ends by this
     /// time.
-    now_us: u64,
+    now_us: Micros,
     /// The warm tier's retention cutoff: candles before this time may have been deleted from the warm tier.
-    pub(super) expired_before_us: u64,
+    pub(super) expired_before_us: Micros,
 }
 
 #[derive(Clone)]
 pub struct LiveSource {
     pub source: Source,
-    first_us: u64,
+    first_us: Micros,
     /// Every one-minute candle before this time has closed.
-    pub closed_to_us: u64,
+    pub closed_to_us: Micros,
     pub timeline: Timeline,
     ids_skipped_by_venue: IdSet,
     pub(super) interruptions: Vec<Interruption>,
@@ -79,7 +80,7 @@ pub struct SourceView<'a> {
     pub symbol: &'a Symbol,
     pub timeline: &'a Timeline,
     /// Every candle that ends by this time has closed.
-    pub closed_to_us: u64,
+    pub closed_to_us: Micros,
     pub live: Option<&'a LiveSource>,
 }
 
@@ -96,20 +97,20 @@ impl CandleReader {
     ) -> Result<Self, QueryError> {
         let (mut live_sources, mut position, mut has_completeness_proofs) =
             (Vec::new(), Position::START, false);
-        let mut expired_before_us = 0;
+        let mut expired_before_us = Micros::ZERO;
         if let Some((candles, followed)) = &warm {
             let extents = candles.extents(hot.ledger())?;
             (position, has_completeness_proofs) =
                 (extents.position, extents.proofs.newest().is_some());
-            expired_before_us = extents.proofs.expired_before().0 * 1000;
+            expired_before_us = extents.proofs.expired_before().micros();
             let fork = candles.isolated_rows().freshness().filter(|_| with_fork);
             let proofs = fork.as_ref().map_or(&extents.proofs, |(proofs, _)| proofs);
             let sources: BTreeSet<&Source> = extents.sources.keys().chain(followed).collect();
             for source in sources.into_iter().filter(|it| is_source_selected(selection, it)) {
                 let (extent, proof) = (extents.sources.get(source), proofs.get(source));
-                let damaged = candles.damage().open_times(source, &(0..u64::MAX));
+                let damaged = candles.damage().open_times(source, &(Micros::ZERO..Micros::MAX));
                 let by_watermark =
-                    proof.map_or(0, |it| first_unclosed_minute(it.watermark) * MINUTE_US);
+                    proof.map_or(Micros::ZERO, |it| first_unclosed_minute(it.watermark).start());
                 let stored = (extent, proofs);
                 let timeline = timelines::of_candles(
                     hot,
@@ -121,8 +122,10 @@ impl CandleReader {
                 );
                 live_sources.push(LiveSource {
                     source: source.clone(),
-                    first_us: extent.map_or(now.0 * 1000, |it| it.first_us),
-                    closed_to_us: extent.map_or(0, |it| it.closed_to_us).max(by_watermark),
+                    first_us: extent.map_or(now.micros(), |it| it.first_us),
+                    closed_to_us: extent
+                        .map_or(Micros::ZERO, |it| it.closed_to_us)
+                        .max(by_watermark),
                     timeline,
                     ids_skipped_by_venue: hot.ledger().not_issued(source),
                     interruptions: hot.ledger().interruptions(source),
@@ -135,7 +138,7 @@ impl CandleReader {
             table_sources = sources_of_tables(history, selection, &live_sources);
             add_import_doubts(hot, history, &mut live_sources, &mut table_sources)?;
         }
-        let (warm, now_us) = (warm.map(|(candles, _)| candles), now.0 * 1000);
+        let (warm, now_us) = (warm.map(|(candles, _)| candles), now.micros());
         let revised_minutes = OnceLock::new();
         Ok(Self {
             warm,
@@ -151,7 +154,7 @@ impl CandleReader {
         })
     }
 
-    pub fn now_us(&self) -> u64 {
+    pub fn now_us(&self) -> Micros {
         self.now_us
     }
 
@@ -209,21 +212,21 @@ impl CandleReader {
     }
 
     /// Returns the selected sources of all tiers, each with a time before which it has no candle.
-    pub fn first_times(&self, selection: &Selection) -> BTreeMap<String, u64> {
+    pub fn first_times(&self, selection: &Selection) -> BTreeMap<String, Micros> {
         let first_time =
             |it: SourceView<'_>| Some((it.name(), self.first_time(it, Interval::Week)?));
         self.sources(selection).filter_map(first_time).collect()
     }
 
     /// Returns a time before which a source has no candle of `interval`.
-    pub fn first_time(&self, source: SourceView<'_>, interval: Interval) -> Option<u64> {
+    pub fn first_time(&self, source: SourceView<'_>, interval: Interval) -> Option<Micros> {
         let tables = self.history.as_ref().filter(|it| it.ids.contains_key(&source.name()));
         let external =
             source.timeline.external().and_then(|it| it.minutes(None, interval)?.first());
         let firsts = [
             source.live.map(|it| it.first_us),
             tables.and_then(|it| it.first_us),
-            external.map(|minute| minute * MINUTE_US),
+            external.map(|minute| minute.start()),
         ];
         firsts.into_iter().flatten().min()
     }
@@ -233,7 +236,7 @@ impl CandleReader {
     pub(super) fn last_warm_minute(
         &self,
         source: SourceView<'_>,
-        times: Range<u64>,
+        times: Range<Micros>,
     ) -> Result<Option<Option<IntervalCandle>>, QueryError> {
         let Some((warm, live)) = self.warm.as_ref().zip(source.live) else { return Ok(None) };
         let is_live = times.start >= live.timeline.live_from_us().max(self.expired_before_us);
@@ -252,7 +255,11 @@ impl CandleReader {
     }
 
     /// Returns whether imported trades may lie in `times`.
-    pub(super) fn has_imported_trades(&self, source: SourceView<'_>, times: &Range<u64>) -> bool {
+    pub(super) fn has_imported_trades(
+        &self,
+        source: SourceView<'_>,
+        times: &Range<Micros>,
+    ) -> bool {
         let imported =
             self.history.as_ref().map(|it| &it.imported_minutes).filter(|it| !it.is_empty());
         imported
@@ -302,10 +309,9 @@ impl CandleReader {
         // sources that the warm tier does not have.
         let imported = history.imported_minutes.iter();
         let imported = imported.filter(|(source, _)| selection.has_named_source(source));
-        let imported =
-            imported.filter_map(|(_, minutes)| minutes.last()).map(|last| (last + 1) * MINUTE_US);
+        let imported = imported.filter_map(|(_, minutes)| minutes.last()).map(|last| last.end());
         let warm_from = self.selected_live_sources(selection).map(|it| it.first_us).max();
-        let until = warm_from.map_or(u64::MAX, |it| imported.fold(it, u64::max));
+        let until = warm_from.map_or(Micros::MAX, |it| imported.fold(it, Micros::max));
         let older = selection.during(selection.times.start..selection.times.end.min(until));
         Ok(merge_minutes(minutes, history.candles(Interval::Minute, &older)?))
     }
@@ -318,14 +324,14 @@ impl CandleReader {
         let stored = self.history.as_ref().map(|it| it.candles(interval, selection));
         let stored = stored.transpose()?.unwrap_or_default();
         let (mut summed, mut mixed) =
-            (Vec::new(), BTreeMap::<u64, (Vec<TableCandle>, Selection)>::new());
+            (Vec::new(), BTreeMap::<Micros, (Vec<TableCandle>, Selection)>::new());
         // Collects the intervals whose candle is incomplete because one of its minutes is withheld from readers or has
         // expired.
         let mut partial = BTreeSet::new();
         let revised = if stored.is_empty() { None } else { self.revised_minutes()? };
-        let is_revised = |source: &Source, open_us: u64| {
-            let first = open_us / MINUTE_US;
-            let minutes = IdRange { first, last: first + interval.minutes() - 1 };
+        let is_revised = |source: &Source, open_us: Micros| {
+            let first = open_us.minute();
+            let minutes = MinuteSpan { first, last: first + interval.minutes() - 1 };
             revised.is_none_or(|all| all.get(source).is_some_and(|it| it.contains_any(minutes)))
         };
         for live in self.selected_live_sources(selection) {
@@ -355,7 +361,7 @@ impl CandleReader {
                 {
                     let start = interval.floor(minutes[0].open_us);
                     let span =
-                        IdSet::span(start / MINUTE_US, start / MINUTE_US + interval.minutes() - 1);
+                        MinuteSet::span(start.minute(), start.minute() + interval.minutes() - 1);
                     if start < self.expired_before_us {
                         partial.insert((name.clone(), start));
                     }
@@ -397,16 +403,16 @@ impl CandleReader {
         Ok(merge_preferring_first(summed, stored))
     }
 
-    fn revised_minutes(&self) -> Result<Option<&BTreeMap<Source, IdSet>>, QueryError> {
+    fn revised_minutes(&self) -> Result<Option<&BTreeMap<Source, MinuteSet>>, QueryError> {
         let Some((warm, history)) = self.warm.as_ref().zip(self.history.as_ref()) else {
             return Ok(None);
         };
         if self.revised_minutes.get().is_none() {
             let (batches, is_all) = warm
                 .query_blocking(|store| closed::unarchived_batches(store, &history.warm_records))?;
-            let mut revised = BTreeMap::<Source, IdSet>::new();
+            let mut revised = BTreeMap::<Source, MinuteSet>::new();
             for row in batches.into_iter().flat_map(|it| it.rows) {
-                revised.entry(row.source).or_default().insert(row.open_us / MINUTE_US);
+                revised.entry(row.source).or_default().insert(row.open_us.minute());
             }
             self.revised_minutes.get_or_init(|| is_all.then_some(revised));
         }
@@ -418,8 +424,8 @@ impl CandleReader {
     fn warm_minutes(
         &self,
         live: &LiveSource,
-        times: Range<u64>,
-    ) -> Result<(Vec<TableCandle>, Vec<u64>), QueryError> {
+        times: Range<Micros>,
+    ) -> Result<(Vec<TableCandle>, Vec<Micros>), QueryError> {
         let Some(warm) = self.warm.as_ref().filter(|_| times.end > live.first_us) else {
             return Ok(Default::default());
         };
@@ -434,7 +440,7 @@ impl CandleReader {
         &self,
         rows: Vec<Candle>,
         live: &LiveSource,
-        times: &Range<u64>,
+        times: &Range<Micros>,
         limit: usize,
     ) -> Vec<Candle> {
         match self.warm.as_ref().filter(|_| self.with_fork) {
@@ -471,7 +477,7 @@ impl SourceView<'_> {
 
 impl LiveSource {
     /// Returns the times at which the same stored rows may be served differently than with `earlier`.
-    pub(super) fn changes_since(&self, earlier: &Self) -> Vec<Range<u64>> {
+    pub(super) fn changes_since(&self, earlier: &Self) -> Vec<Range<Micros>> {
         let Self {
             source: _,
             first_us,
@@ -483,8 +489,10 @@ impl LiveSource {
         let mut changes = timeline.changes_since(&earlier.timeline);
         let moved = [(*first_us, earlier.first_us), (*closed_to_us, earlier.closed_to_us)];
         changes.extend(moved.into_iter().filter_map(times_between));
-        changes
-            .extend((*ids_skipped_by_venue != earlier.ids_skipped_by_venue).then_some(0..u64::MAX));
+        changes.extend(
+            (*ids_skipped_by_venue != earlier.ids_skipped_by_venue)
+                .then_some(Micros::ZERO..Micros::MAX),
+        );
         changes
     }
 
@@ -508,8 +516,8 @@ impl LiveSource {
         &self,
         warm: &CandleStoreHandle,
         rows: Vec<Candle>,
-        times: Range<u64>,
-    ) -> (Vec<TableCandle>, Vec<u64>) {
+        times: Range<Micros>,
+    ) -> (Vec<TableCandle>, Vec<Micros>) {
         let (rows, withheld) =
             warm.filter_for_reader(rows, &self.source, &self.ids_skipped_by_venue, times);
         let flagged = |it: &Candle| TableCandle {
@@ -545,7 +553,7 @@ pub fn is_source_selected(selection: &Selection, source: &Source) -> bool {
 /// Returns a selection that has these sources, and all other combinations of their venues and symbols.
 pub(super) fn selection_of<'a>(
     sources: impl IntoIterator<Item = SourceView<'a>>,
-    times: Range<u64>,
+    times: Range<Micros>,
 ) -> Selection {
     let (venues, symbols): (BTreeSet<&str>, _) =
         sources.into_iter().map(|it| (it.venue, it.symbol.clone())).unzip();
@@ -606,7 +614,7 @@ fn assess(
     interval: Interval,
     candle: TableCandle,
     timeline: &Timeline,
-    closed_to_us: u64,
+    closed_to_us: Micros,
 ) -> IntervalCandle {
     let times = candle.open_us..candle.open_us + interval.micros();
     let closed = times.end <= closed_to_us;

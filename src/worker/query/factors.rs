@@ -12,6 +12,7 @@ pub use membership::Memberships;
 use super::QueryError;
 use super::candles::{CandleReader, SourceView, selection_of};
 use crate::ingest::ids::IdSet;
+use crate::ingest::ids::MinuteSet;
 use crate::tiers::quality::ExternalCover;
 use crate::tiers::sources::SourceSet;
 use cryptorun_archive::break_decisions::BreakDecision;
@@ -19,6 +20,7 @@ use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::FactorRow;
 use cryptorun_archive::tables::liquidity::Liquidity;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::{Quality, UnprovenReason};
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::{Millis, WallTime};
@@ -61,10 +63,11 @@ pub struct LatestFactors {
 /// Everything that the factors of a source that is not recorded depend on.
 #[derive(PartialEq)]
 struct StoredHistory {
-    closed_to_us: Option<u64>,
-    kept_from_day_us: u64,
-    /// The trade ids in the tables, and the minutes whose candles await a rebuild.
-    ids: [Option<IdSet>; 2],
+    closed_to_us: Option<Micros>,
+    kept_from_day_us: Micros,
+    /// The trade ids in the tables.
+    ids: Option<IdSet>,
+    stale_minutes: Option<MinuteSet>,
     external: Option<Arc<ExternalCover>>,
     break_decisions: Vec<(BreakDecision, String)>,
 }
@@ -152,9 +155,9 @@ impl LatestFactors {
             rows.push((source, row));
         }
         rows.sort_by_key(|(source, _)| (source.venue, source.symbol));
-        let now = WallTime(reader.now_us() / 1000);
+        let now = reader.now_us().wall();
         let with_status = |(source, row): (SourceView<'_>, FactorRow)| {
-            let standing = members.standing_at(source, now, u64::MAX);
+            let standing = members.standing_at(source, now, Micros::MAX);
             let is_traded = standing.status == TRADING;
             let mut proven_to = known_to(source).unwrap_or(row.as_of);
             if is_traded {
@@ -175,8 +178,8 @@ impl StoredHistory {
                 .live
                 .map(|it| it.timeline.last_time_with_known_data(it.closed_to_us)),
             kept_from_day_us: Interval::Day.floor(kept_from_us),
-            ids: [history.map(|it| &it.ids), history.map(|it| &it.stale_minutes)]
-                .map(|it| it?.get(&name).cloned()),
+            ids: history.and_then(|it| it.ids.get(&name).cloned()),
+            stale_minutes: history.and_then(|it| it.stale_minutes.get(&name).cloned()),
             external: history.and_then(|it| it.external.get(&name).cloned()),
             break_decisions: breaks::decisions_of(reader, &name).to_vec(),
         }
@@ -209,7 +212,7 @@ fn compute_due<'a>(
     sources: Vec<SourceView<'a>>,
     windows: &mut HourlyWindows,
 ) -> Result<Vec<(SourceView<'a>, FactorRow)>, QueryError> {
-    let (mut by_hour, mut rows) = (BTreeMap::<(bool, u64), Vec<_>>::new(), Vec::new());
+    let (mut by_hour, mut rows) = (BTreeMap::<(bool, Micros), Vec<_>>::new(), Vec::new());
     for (source, imported_us) in sources.iter().zip(ends_of_imported_trades(reader, &sources)?) {
         let stored_us = source.timeline.external().and_then(ExternalCover::extent).map(|it| it.end);
         let live_us = source.live.map(|it| it.timeline.last_time_with_known_data(it.closed_to_us));
@@ -222,8 +225,10 @@ fn compute_due<'a>(
             .or_default()
             .push(FactorRequest { source: *source, as_of_us });
     }
-    windows
-        .update(reader, &Vec::from_iter(by_hour.range((true, 0)..).flat_map(|it| it.1).copied()))?;
+    windows.update(
+        reader,
+        &Vec::from_iter(by_hour.range((true, Micros::ZERO)..).flat_map(|it| it.1).copied()),
+    )?;
     for ((is_recorded, _), requests) in by_hour {
         let computed = match is_recorded {
             true => inputs::compute_from_hours(reader, members, &requests, &|it| {
@@ -241,24 +246,21 @@ fn compute_due<'a>(
 fn ends_of_imported_trades(
     reader: &CandleReader,
     sources: &[SourceView<'_>],
-) -> Result<Vec<Option<u64>>, QueryError> {
+) -> Result<Vec<Option<Micros>>, QueryError> {
     let mut ends = vec![None; sources.len()];
     let Some(history) = &reader.history else { return Ok(ends) };
-    let mut by_day = BTreeMap::<u64, Vec<usize>>::new();
+    let mut by_day = BTreeMap::<Micros, Vec<usize>>::new();
     for (index, source) in sources.iter().enumerate().filter(|(_, it)| it.live.is_none()) {
         let name = source.name();
         let has_trades = history.ids.get(&name).is_some_and(|it| !it.is_empty());
         if let Some(last) =
-            history.imported_minutes.get(&name).and_then(IdSet::last).filter(|_| has_trades)
+            history.imported_minutes.get(&name).and_then(MinuteSet::last).filter(|_| has_trades)
         {
-            by_day
-                .entry(Interval::Day.ceil((last + 1) * Interval::Minute.micros()))
-                .or_default()
-                .push(index);
+            by_day.entry(Interval::Day.ceil(last.end())).or_default().push(index);
         }
     }
     // Narrow each source's last candle down from a day to an hour to a minute.
-    let mut windows: BTreeMap<(u64, u64), Vec<usize>> = by_day
+    let mut windows: BTreeMap<(Micros, Micros), Vec<usize>> = by_day
         .into_iter()
         .map(|(end, it)| ((end.saturating_sub(PRICE_LOOKBACK_US), end), it))
         .collect();

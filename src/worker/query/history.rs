@@ -5,6 +5,7 @@ use super::cache::{self, ExternalCovers, FileCache};
 use super::import_doubts::VenueComparisons;
 use crate::storage::fenced_log::proofs::Proofs;
 use crate::tiers::cold::scope::ColdScope;
+use crate::tiers::cold::versions::MinutesBySource;
 use crate::tiers::cold::versions::SourceChanges;
 use crate::tiers::cold::versions::{
     BreakDecisions, IMPORTED_MINUTES, IdsBySource, VersionEntry, VersionStore,
@@ -19,6 +20,7 @@ use cryptorun_archive::tables::candles::TableCandle;
 use cryptorun_archive::tables::external;
 use cryptorun_archive::tables::liquidity::{self, Liquidity};
 use cryptorun_archive::{RecordBatch, export, series};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use std::collections::BTreeMap;
@@ -41,14 +43,14 @@ pub struct TableSnapshot {
     /// The sequence numbers of the warm log records whose candles the snapshot's tables include, keyed by fencing
     /// token.
     pub warm_records: Arc<IdsBySource>,
-    pub imported_minutes: Arc<IdsBySource>,
+    pub imported_minutes: Arc<MinutesBySource>,
     /// The minutes whose candles have not been rebuilt since an import or a revert.
-    pub stale_minutes: Arc<IdsBySource>,
+    pub stale_minutes: Arc<MinutesBySource>,
     /// The spans that fetched and imported candles cover, by source.
     pub external: Arc<ExternalCovers>,
     pub break_decisions: Arc<BreakDecisions>,
     /// The time of the oldest candle that was computed from trades.
-    pub first_us: Option<u64>,
+    pub first_us: Option<Micros>,
     /// Whether there are versions, but none is known to be in a second region, as just after a start.
     pub is_hidden: bool,
 }
@@ -116,7 +118,7 @@ impl TableSnapshot {
                 Proofs::default()
             };
             let (imported_minutes, first_us) =
-                (Arc::new(store.ids(IMPORTED_MINUTES)?), store.first_time(CANDLES)?);
+                (Arc::new(store.minutes(IMPORTED_MINUTES)?), store.first_time(CANDLES)?);
             let spans = store.external_spans(versions.get(EXTERNAL).map_or(0, |it| it.0 + 1))?;
             Ok(Self {
                 is_hidden: replicated_seq == 0 && !store.tables()?.is_empty(),
@@ -151,8 +153,8 @@ impl TableSnapshot {
     }
 
     /// Returns the retention cutoff: no data from this time on has expired.
-    pub fn kept_from_us(&self) -> u64 {
-        self.proofs.expired_before().0.saturating_mul(1000)
+    pub fn kept_from_us(&self) -> Micros {
+        self.proofs.expired_before().micros()
     }
 
     /// Returns the latest revision of the selected candles, by source and time.
@@ -208,7 +210,7 @@ impl TableSnapshot {
     }
 
     /// Returns the files of all tables of candles that have rows in `times`.
-    pub(super) fn candle_files(&self, times: Range<u64>) -> Result<Vec<DataFile>, QueryError> {
+    pub(super) fn candle_files(&self, times: Range<Micros>) -> Result<Vec<DataFile>, QueryError> {
         let selection = Selection::everything().during(times);
         let tables =
             [CANDLES, INTERVALS, EXTERNAL].iter().map(|table| self.files(table, &selection));
@@ -235,9 +237,11 @@ impl TradeBatches {
     pub fn estimate_rows(&self) -> u64 {
         let times = &self.selection.times;
         let rows = |file: &DataFile| {
-            let selected =
-                times.end.min(file.last_us + 1).saturating_sub(times.start.max(file.first_us));
-            file.rows.div_ceil((file.last_us + 1 - file.first_us) / selected.max(1))
+            let selected = times
+                .end
+                .min(file.last_us + Micros(1))
+                .saturating_sub(times.start.max(file.first_us));
+            file.rows.div_ceil((file.last_us + Micros(1) - file.first_us) / selected.max(Micros(1)))
         };
         self.files.as_slice().iter().map(rows).sum()
     }

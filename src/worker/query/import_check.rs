@@ -2,8 +2,8 @@
 
 use super::QueryError;
 use super::candles::{CandleReader, SourceView, selection_of};
-use crate::ingest::ids::IdSet;
-use crate::ingest::model::IdRange;
+use crate::ingest::ids::MinuteSet;
+use crate::ingest::ids::MinuteSpan;
 use crate::tiers::quality::{minutes_of, times_of, whole_intervals};
 use cryptorun_archive::agreement::{
     Agreement, Contradiction, FileSeries, KnownInterval, SHIFT_MAX_US,
@@ -12,6 +12,7 @@ use cryptorun_archive::import::batch::Group;
 use cryptorun_archive::import::candle_batch::CandleGroup;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::tables::candles::CandleOrigin;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::symbol::Symbol;
 use std::ops::Range;
 
@@ -22,11 +23,11 @@ pub trait FileRows: Send + 'static {
 
     fn venue_and_symbol(&self) -> (&str, &Symbol);
     fn interval(&self) -> Interval;
-    fn times_us(&self) -> impl ExactSizeIterator<Item = u64>;
+    fn times_us(&self) -> impl ExactSizeIterator<Item = Micros>;
     fn series(&self) -> FileSeries;
     /// Removes the rows in the `contradicted` minutes. In those and in the `incomplete` ones, a time without a row no
     /// longer counts as quiet.
-    fn withdraw(&mut self, contradicted: &IdSet, incomplete: &IdSet);
+    fn withdraw(&mut self, contradicted: &MinuteSet, incomplete: &MinuteSet);
 }
 
 impl CandleReader {
@@ -68,15 +69,15 @@ impl CandleReader {
         let unit = rows.interval().max(Interval::Day);
         let near = unit.floor(first_us.saturating_sub(SHIFT_MAX_US))
             ..unit.ceil(last_us.saturating_add(SHIFT_MAX_US));
-        let (mut left, mut known) = (IdSet::from(vec![minutes_of(&near)]), Vec::new());
+        let (mut left, mut known) = (MinuteSet::from(vec![minutes_of(&near)]), Vec::new());
         for interval in Interval::ALL.into_iter().filter(|it| *it >= rows.interval()) {
             let fetched = source
                 .timeline
                 .external()
                 .and_then(|it| it.minutes(Some(CandleOrigin::Venue), interval));
             let mut stored = fetched.cloned().unwrap_or_default();
-            let recorded =
-                self.first_time(source, Interval::Minute).unwrap_or(u64::MAX)..source.closed_to_us;
+            let recorded = self.first_time(source, Interval::Minute).unwrap_or(Micros::MAX)
+                ..source.closed_to_us;
             if R::USES_RECORDED && source.live.is_some() && !recorded.is_empty() {
                 stored.insert_range(minutes_of(&recorded));
             }
@@ -93,12 +94,12 @@ impl CandleReader {
         &self,
         source: SourceView<'_>,
         interval: Interval,
-        times: Range<u64>,
+        times: Range<Micros>,
         known: &mut Vec<KnownInterval>,
     ) -> Result<(), QueryError> {
         let candles = self.read(interval, &selection_of([source], times.clone()))?;
         let mut candles = candles.iter().peekable();
-        for start in times.step_by(interval.micros() as usize) {
+        for start in Micros::steps(times, interval.micros()) {
             let (times, candle) = (
                 start..start + interval.micros(),
                 candles.next_if(|it| it.candle.open_us == start),
@@ -123,7 +124,7 @@ impl FileRows for Group {
         Interval::Minute
     }
 
-    fn times_us(&self) -> impl ExactSizeIterator<Item = u64> {
+    fn times_us(&self) -> impl ExactSizeIterator<Item = Micros> {
         self.trades.times_us().iter().copied()
     }
 
@@ -131,11 +132,9 @@ impl FileRows for Group {
         FileSeries::of_trades(self.trades.iter())
     }
 
-    fn withdraw(&mut self, contradicted: &IdSet, _: &IdSet) {
+    fn withdraw(&mut self, contradicted: &MinuteSet, _: &MinuteSet) {
         if !contradicted.is_empty() {
-            self.trades.edit(|all| {
-                all.retain(|it| !contradicted.contains(it.at_us / Interval::Minute.micros()))
-            });
+            self.trades.edit(|all| all.retain(|it| !contradicted.contains(it.at_us.minute())));
         }
     }
 }
@@ -151,7 +150,7 @@ impl FileRows for CandleGroup {
         self.interval
     }
 
-    fn times_us(&self) -> impl ExactSizeIterator<Item = u64> {
+    fn times_us(&self) -> impl ExactSizeIterator<Item = Micros> {
         self.rows.iter().map(|it| it.open_us)
     }
 
@@ -159,11 +158,11 @@ impl FileRows for CandleGroup {
         FileSeries::of_candles(self.interval, &self.rows)
     }
 
-    fn withdraw(&mut self, contradicted: &IdSet, incomplete: &IdSet) {
+    fn withdraw(&mut self, contradicted: &MinuteSet, incomplete: &MinuteSet) {
         let length = self.interval.micros();
-        let minutes = |open_us: u64| -> IdRange { minutes_of(&(open_us..open_us + length)) };
+        let minutes = |open_us: Micros| -> MinuteSpan { minutes_of(&(open_us..open_us + length)) };
         self.rows.retain(|it| !contradicted.contains_any(minutes(it.open_us)));
-        let covered: IdSet =
+        let covered: MinuteSet =
             self.covers.iter().filter(|it| !it.is_empty()).map(minutes_of).collect();
         let mut covered = covered.without(contradicted).without(incomplete);
         self.times_us().for_each(|it| covered.insert_range(minutes(it)));

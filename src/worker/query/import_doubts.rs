@@ -6,11 +6,13 @@
 use super::QueryError;
 use super::history::TableSnapshot;
 use crate::ingest::ids::IdSet;
+use crate::ingest::ids::MinuteSet;
 use crate::tiers::quality::{ImportDoubts, minutes_of, whole_intervals};
 use cryptorun_archive::agreement::{Agreement, FIRST_ROW_NUMBER_MAX, compare_stored};
 use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::tables::candles::{CandleOrigin, TableCandle};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::UnprovenReason;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::lock;
@@ -36,19 +38,19 @@ pub type VenueComparisons = Mutex<BTreeMap<String, Arc<VenueComparison>>>;
 pub struct ImportedSource {
     pub name: String,
     /// The id and time of the first trade that was received live.
-    pub first_live: Option<(u64, u64)>,
+    pub first_live: Option<(u64, Micros)>,
 }
 
 /// The result of comparing one source, as sets of minutes.
 #[derive(Default)]
 pub struct VenueComparison {
     /// The minutes to compare in each of the [`INTERVALS`], and the last change of the source's rows.
-    inputs: ([IdSet; 6], Option<WallTime>),
-    contradicted: IdSet,
+    inputs: ([MinuteSet; 6], Option<WallTime>),
+    contradicted: MinuteSet,
     /// The venue has trades here, and the table has none.
-    lacking: IdSet,
+    lacking: MinuteSet,
     /// The table has some of the trades, or rounded ones.
-    inexact: IdSet,
+    inexact: MinuteSet,
     /// Whether consecutive ids lead across trades that the table lacks.
     skips_trades: bool,
 }
@@ -85,7 +87,7 @@ impl TableSnapshot {
                 results.insert(*name, result);
             }
         }
-        let doubts = |(minutes, source): &(IdSet, ImportedSource)| {
+        let doubts = |(minutes, source): &(MinuteSet, ImportedSource)| {
             let doubts = match results.get(&source.name) {
                 Some(result) => result.doubts(minutes, self.may_number_rows(source)),
                 None => vec![(minutes.clone(), UnprovenReason::Imported)],
@@ -96,19 +98,20 @@ impl TableSnapshot {
     }
 
     /// Returns the minutes before the live recording that may have imported trades.
-    fn minutes_before_live(&self, source: &ImportedSource) -> Option<IdSet> {
-        let live_from_us = source.first_live.map_or(u64::MAX, |it| Interval::Minute.floor(it.1));
-        let earlier = IdSet::from(vec![minutes_of(&(self.kept_from_us()..live_from_us))]);
+    fn minutes_before_live(&self, source: &ImportedSource) -> Option<MinuteSet> {
+        let live_from_us = source.first_live.map_or(Micros::MAX, |it| Interval::Minute.floor(it.1));
+        let earlier = MinuteSet::from(vec![minutes_of(&(self.kept_from_us()..live_from_us))]);
         Some(self.imported_minutes.get(&source.name)?.within(&earlier))
     }
 
-    fn comparable_minutes(&self, name: &str, minutes: &IdSet) -> [IdSet; 6] {
-        let mut left = minutes.without(self.stale_minutes.get(name).unwrap_or(&IdSet::new()));
+    fn comparable_minutes(&self, name: &str, minutes: &MinuteSet) -> [MinuteSet; 6] {
+        let mut left = minutes.without(self.stale_minutes.get(name).unwrap_or(&MinuteSet::new()));
         INTERVALS.map(|interval| {
             let fetched =
                 self.external.get(name).and_then(|it| it.exactly(CandleOrigin::Venue, interval));
             let both = fetched.map(|it| left.within(it)).unwrap_or_default();
-            let whole: IdSet = whole_intervals(&both, interval).map(|it| minutes_of(&it)).collect();
+            let whole: MinuteSet =
+                whole_intervals(&both, interval).map(|it| minutes_of(&it)).collect();
             left = left.without(&whole);
             whole
         })
@@ -127,14 +130,16 @@ impl TableSnapshot {
     fn compare(&self, sources: &mut [(&String, VenueComparison)]) -> Result<(), QueryError> {
         let selection = Selection::of_sources(sources.iter().map(|it| it.0));
         for (index, interval) in INTERVALS.into_iter().enumerate() {
-            let all: IdSet = sources.iter().flat_map(|it| it.1.inputs.0[index].ranges()).collect();
+            let all: MinuteSet =
+                sources.iter().flat_map(|it| it.1.inputs.0[index].ranges()).collect();
             for times in whole_intervals(&all, interval) {
                 let selection = selection.during(times);
                 let (own, fetched) = (
                     self.candles(interval, &selection)?,
                     self.external_candles(interval, &selection)?,
                 );
-                let mut both = BTreeMap::<String, BTreeMap<u64, [Option<&TableCandle>; 2]>>::new();
+                let mut both =
+                    BTreeMap::<String, BTreeMap<Micros, [Option<&TableCandle>; 2]>>::new();
                 for it in own.iter().chain(&fetched).filter(|it| it.origin != CandleOrigin::File) {
                     let sides = both.entry(it.source()).or_default().entry(it.open_us).or_default();
                     sides[usize::from(it.origin == CandleOrigin::Venue)] = Some(it);
@@ -150,7 +155,7 @@ impl TableSnapshot {
 
 impl VenueComparison {
     /// Compares the table's candle with the venue's, for each start of one of the [`INTERVALS`].
-    fn add(&mut self, index: usize, candles: BTreeMap<u64, [Option<&TableCandle>; 2]>) {
+    fn add(&mut self, index: usize, candles: BTreeMap<Micros, [Option<&TableCandle>; 2]>) {
         let mut is_linked = false;
         for (open_us, [own, venue]) in candles {
             let minutes = minutes_of(&(open_us..open_us + INTERVALS[index].micros()));
@@ -169,7 +174,7 @@ impl VenueComparison {
     }
 
     /// Once the ids are in doubt, they prove none of the `imported` minutes that the venue has not confirmed.
-    fn doubts(&self, imported: &IdSet, may_number_rows: bool) -> ImportDoubts {
+    fn doubts(&self, imported: &MinuteSet, may_number_rows: bool) -> ImportDoubts {
         let mut unproven = self.inexact.clone();
         if may_number_rows || self.skips_trades || !self.contradicted.is_empty() {
             unproven.insert_all(

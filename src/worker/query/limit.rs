@@ -9,6 +9,7 @@ use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::series::IntervalCandle;
 use cryptorun_archive::tables::candles::TableCandle;
+use cryptorun_core::types::market_time::Micros;
 use std::collections::{BTreeMap, VecDeque};
 
 /// Approximate number of rows held in memory at a time.
@@ -40,12 +41,12 @@ struct Windows {
     selection: Selection,
     /// The sources that may have further rows.
     remaining_by_source: BTreeMap<String, RemainingRows>,
-    window_us: u64,
+    window_us: Micros,
 }
 
 #[derive(Clone, Copy)]
 struct RemainingRows {
-    from_us: u64,
+    from_us: Micros,
     rows: u64,
 }
 
@@ -97,7 +98,8 @@ pub fn estimate_rows(
     limit: RowLimit,
 ) -> u64 {
     let (start, end) = (selection.times.start, selection.times.end.min(reader.now_us()));
-    let rows = |first_us: u64| end.saturating_sub(first_us.max(start)).div_ceil(interval.micros());
+    let rows =
+        |first_us: Micros| end.saturating_sub(first_us.max(start)).div_ceil(interval.micros());
     reader.first_times(selection).into_values().map(|it| rows(it).min(limit.rows())).sum()
 }
 
@@ -109,7 +111,7 @@ pub fn breaks_during(
 ) -> Result<Vec<PriceBreak>, QueryError> {
     let (start, end) = (Interval::Minute.floor(selection.times.start), selection.times.end);
     let interval = match end.min(reader.now_us()).saturating_sub(start) {
-        length if length <= Interval::Hour.micros() => Interval::Minute,
+        length if length <= Micros::HOUR => Interval::Minute,
         length if length <= Interval::Week.micros() => Interval::Hour,
         _ => Interval::Day,
     };
@@ -117,7 +119,7 @@ pub fn breaks_during(
     let (windows, mut steps) = Windows::open(reader, interval, &whole, RowLimit::All)?;
     windows.add_to(reader, &mut steps)?;
     let mut breaks = steps.breaks(reader, members, end)?;
-    breaks.retain(|it| it.time.0.saturating_mul(1000) >= start);
+    breaks.retain(|it| it.time.micros() >= start);
     Ok(breaks)
 }
 
@@ -135,7 +137,7 @@ impl Windows {
         };
         let remaining_by_source: BTreeMap<_, _> =
             firsts.into_iter().filter(|_| rows > 0).map(remaining_by_source).collect();
-        let end = interval.ceil(selection.times.end.min(reader.now_us() + Interval::Hour.micros()));
+        let end = interval.ceil(selection.times.end.min(reader.now_us() + Micros::HOUR));
         let selection = selection.during(interval.ceil(selection.times.start)..end);
         let window_us =
             rows.min(intervals_max(remaining_by_source.len())).max(1) * interval.micros();
@@ -219,7 +221,7 @@ impl Windows {
     fn read_back(
         &self,
         reader: &CandleReader,
-        mut end: u64,
+        mut end: Micros,
         rows: u64,
     ) -> Result<LastRows, QueryError> {
         let mut lacking: BTreeMap<&String, u64> =
@@ -271,7 +273,7 @@ impl Windows {
 /// For each source, the start of its last few rows, and the candle before them.
 #[derive(Default)]
 struct LastRows {
-    starts_us: BTreeMap<String, u64>,
+    starts_us: BTreeMap<String, Micros>,
     previous: Vec<IntervalCandle>,
 }
 
@@ -293,7 +295,7 @@ impl RemainingRows {
 }
 
 /// Returns the next window's length. Windows grow so that sparse sources need few reads.
-fn next_window_us(interval: Interval, window_us: u64, sources: usize) -> u64 {
+fn next_window_us(interval: Interval, window_us: Micros, sources: usize) -> Micros {
     window_us.saturating_mul(4).min(intervals_max(sources) * interval.micros())
 }
 

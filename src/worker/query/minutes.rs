@@ -9,6 +9,7 @@ use crate::query::worker_state::WorkerState;
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::warm::candle::{Candle, CandleState};
 use crate::tiers::warm::candles::{CandleStoreHandle, CandlesAtPosition};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::quality::DataVerdict;
 use cryptorun_core::types::time::WallTime;
@@ -20,7 +21,7 @@ pub struct ServedMinutes {
     pub rows: Vec<(Candle, DataVerdict)>,
     /// The candle before the first row, if it is in the requested times.
     pub previous: Option<Candle>,
-    pub withheld_us: Vec<u64>,
+    pub withheld_us: Vec<Micros>,
     pub position: Position,
     /// The time up to which all the source's trades are known to be stored; `None` if the warm log's records do not
     /// state it.
@@ -35,7 +36,7 @@ pub async fn latest(
     worker: &WorkerState,
     candles: &CandleStoreHandle,
     source: &Source,
-    times: Range<u64>,
+    times: Range<Micros>,
     limit: usize,
     is_local: bool,
 ) -> Result<ServedMinutes, StoreError> {

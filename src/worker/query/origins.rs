@@ -10,13 +10,14 @@
 
 use super::QueryError;
 use super::candles::{CandleReader, SourceView, selection_of};
-use crate::ingest::ids::IdSet;
+use crate::ingest::ids::MinuteSet;
 use crate::tiers::quality::{ExternalCover, minutes_of, times_of};
 use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::series;
 use cryptorun_archive::series::IntervalCandle;
 use cryptorun_archive::tables::candles::{CandleOrigin, TableCandle};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::{DataEvidence, DataVerdict, UnprovenReason};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -33,7 +34,7 @@ enum Replacement {
 /// Consecutive intervals of one source that are replaced in the same way.
 struct ReplacedSpan<'a> {
     source: SourceView<'a>,
-    times: Range<u64>,
+    times: Range<Micros>,
     by: Replacement,
 }
 
@@ -119,7 +120,7 @@ impl CandleReader {
         rows: &mut Vec<IntervalCandle>,
     ) -> Result<(), QueryError> {
         let Some(shorter) = interval.shorter() else { return Ok(()) };
-        let mut by_times = BTreeMap::<(u64, u64), Vec<SourceView<'_>>>::new();
+        let mut by_times = BTreeMap::<(Micros, Micros), Vec<SourceView<'_>>>::new();
         for span in spans.iter().filter(|it| it.by == Replacement::Sum) {
             by_times.entry((span.times.start, span.times.end)).or_default().push(span.source);
         }
@@ -144,8 +145,9 @@ impl CandleReader {
             parts[1..].iter().for_each(|it| series::add(&mut candle, &it.candle));
             let (times, source) =
                 (candle.open_us..candle.open_us + interval.micros(), self.source_of(&candle));
-            let covered_to_us =
-                source.and_then(|it| it.timeline.external()?.extent()).map_or(0, |it| it.end);
+            let covered_to_us = source
+                .and_then(|it| it.timeline.external()?.extent())
+                .map_or(Micros::ZERO, |it| it.end);
             let closed =
                 times.end <= source.map_or(self.now_us(), |it| it.closed_to_us.max(covered_to_us));
             let verdict = DataVerdict::from_iter(parts.iter().map(|it| it.verdict))
@@ -160,7 +162,7 @@ impl CandleReader {
     fn worst_gap(
         &self,
         source: Option<SourceView<'_>>,
-        times: &Range<u64>,
+        times: &Range<Micros>,
         parts: &[IntervalCandle],
     ) -> Option<UnprovenReason> {
         let kept_from_us =
@@ -186,15 +188,15 @@ impl CandleReader {
 fn plan<'a>(
     source: SourceView<'a>,
     interval: Interval,
-    times: &Range<u64>,
+    times: &Range<Micros>,
     mut own: &[IntervalCandle],
     spans: &mut Vec<ReplacedSpan<'a>>,
 ) {
     let Some(cover) = source.timeline.external().filter(|_| !times.is_empty()) else { return };
     let Some(covered) = cover.minutes(None, interval) else { return };
-    let (selected, first_span): (IdSet, _) =
+    let (selected, first_span): (MinuteSet, _) =
         ([minutes_of(times)].into_iter().collect(), spans.len());
-    let mut start = 0;
+    let mut start = Micros::ZERO;
     for covered in selected.within(covered).ranges().map(times_of) {
         start = interval.floor(covered.start).max(start);
         while start < covered.end {
@@ -225,7 +227,7 @@ fn choose(
     source: SourceView<'_>,
     cover: &ExternalCover,
     interval: Interval,
-    slot: &Range<u64>,
+    slot: &Range<Micros>,
     doubt: UnprovenReason,
 ) -> Option<Replacement> {
     let whole =
@@ -244,8 +246,8 @@ fn choose(
 
 /// Returns the union of the leading ranges that overlap or touch, and their number. The ranges must be sorted by start.
 fn overlapping_run<'a>(
-    mut ranges: impl Iterator<Item = &'a Range<u64>>,
-) -> Option<(Range<u64>, usize)> {
+    mut ranges: impl Iterator<Item = &'a Range<Micros>>,
+) -> Option<(Range<Micros>, usize)> {
     let (mut union, mut count) = (ranges.next()?.clone(), 1);
     while let Some(next) = ranges.next().filter(|it| it.start <= union.end) {
         (union.end, count) = (union.end.max(next.end), count + 1);

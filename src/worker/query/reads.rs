@@ -3,6 +3,7 @@
 use super::budget::{ReadBudget, ReadSize};
 use super::worker_state::WorkerState;
 use crate::ingest::ids::IdSet;
+use crate::ingest::ids::MinuteSet;
 use crate::ingest::model::{Source, Trade};
 use crate::query::QueryError;
 use crate::query::candles::{CandleReader, is_source_selected};
@@ -133,7 +134,7 @@ impl WorkerState {
             let followed = live.iter().map(|(source, _)| &source.symbol);
             let is_named = parse_source(name).is_some_and(|it| selection.needs(&it.1, followed));
             let end = is_named.then(|| self.end_of_trades(scopes, history, name));
-            let end = end.filter(|end| *end < now && end.0 * 1000 < selection.times.end);
+            let end = end.filter(|end| *end < now && end.micros() < selection.times.end);
             let reason = end.map_or(UnprovenReason::Imported, |_| UnprovenReason::NotRecorded);
             verdicts.push(reason.into());
             ended = ended.into_iter().chain(end).min();
@@ -156,9 +157,8 @@ impl WorkerState {
         history: &TableSnapshot,
         name: &str,
     ) -> WallTime {
-        let imported = history.imported_minutes.get(name).and_then(IdSet::last);
-        let imported =
-            imported.map(|minute| WallTime((minute + 1) * Interval::Minute.micros() / 1000));
+        let imported = history.imported_minutes.get(name).and_then(MinuteSet::last);
+        let imported = imported.map(|minute| minute.end().wall());
         let recorded = parse_source(name).and_then(|(venue, symbol)| {
             let source = Source { venue: venue.parse().ok()?, symbol };
             let evidence = self.hot.ledger().id_evidence(&source);

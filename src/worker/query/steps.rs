@@ -11,8 +11,8 @@ use cryptorun_archive::break_decisions::BreakVerdict;
 use cryptorun_archive::breaks::PriceBreak;
 use cryptorun_archive::factors::WINDOW_HOURS;
 use cryptorun_archive::file::scan::Selection;
-use cryptorun_archive::interval::Interval;
 use cryptorun_archive::series::IntervalCandle;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::is_large_step;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -23,16 +23,16 @@ pub struct LargeSteps(BTreeMap<String, SourceSteps>);
 
 struct SourceSteps {
     /// From the end of the candle before the response to the end of the last one added.
-    times: Range<u64>,
+    times: Range<Micros>,
     /// The start and the close of the last candle.
-    last: (u64, i128),
+    last: (Micros, i128),
     /// From the candle before the first large step to the candle of the last.
-    suspicious: Option<Range<u64>>,
+    suspicious: Option<Range<Micros>>,
 }
 
 /// The times of the breaks whose rows are still to come, by source.
 #[derive(Default)]
-pub struct BreakMarks(BTreeMap<String, VecDeque<u64>>);
+pub struct BreakMarks(BTreeMap<String, VecDeque<Micros>>);
 
 impl LargeSteps {
     /// Starts after `previous`, which has each source's last candle before the response.
@@ -60,14 +60,14 @@ impl LargeSteps {
         &self,
         reader: &CandleReader,
         members: &Memberships<'_>,
-        end_us: u64,
+        end_us: Micros,
     ) -> Result<Vec<PriceBreak>, QueryError> {
         let (mut suspects, mut times) = (Vec::new(), None);
         for (name, steps) in &self.0 {
             // A user may also declare a break where the step is small.
+            let declared = decisions_of(reader, name).iter().map(|(it, _)| it.time.micros());
             let declared =
-                decisions_of(reader, name).iter().map(|(it, _)| it.time.0.saturating_mul(1000));
-            let declared = declared.filter(|it| steps.times.contains(it)).map(|it| it..it + 1);
+                declared.filter(|it| steps.times.contains(it)).map(|it| it..it + Micros(1));
             for own in declared.chain(steps.suspicious.clone()) {
                 times = Some(enclosing(times, own));
                 suspects.push(name);
@@ -75,11 +75,11 @@ impl LargeSteps {
         }
         let Some(times) = times else { return Ok(Vec::new()) };
         // The earlier candles show which pauses are usual, as they do for the factors.
-        let start = times.start.saturating_sub(WINDOW_HOURS * Interval::Hour.micros());
+        let start = times.start.saturating_sub(WINDOW_HOURS * Micros::HOUR);
         let selection = Selection::of_sources(suspects).during(start..times.end);
         let mut breaks = BreakFinder::new(reader, members).list(&selection)?;
         breaks.retain(|it| {
-            let at_us = it.time.0.saturating_mul(1000);
+            let at_us = it.time.micros();
             it.verdict != Some(BreakVerdict::Dismissed)
                 && at_us < end_us
                 && self.0.get(&it.source()).is_some_and(|steps| steps.times.contains(&at_us))
@@ -89,7 +89,7 @@ impl LargeSteps {
 }
 
 impl SourceSteps {
-    fn new(IntervalCandle { candle, .. }: &IntervalCandle, from_us: u64) -> Self {
+    fn new(IntervalCandle { candle, .. }: &IntervalCandle, from_us: Micros) -> Self {
         let price = if from_us == candle.open_us { candle.open } else { candle.close };
         Self { times: from_us..from_us, last: (candle.open_us, price), suspicious: None }
     }
@@ -108,7 +108,7 @@ impl BreakMarks {
     pub fn new(breaks: &[PriceBreak]) -> Self {
         let mut marks = Self::default();
         for it in breaks {
-            marks.0.entry(it.source()).or_default().push_back(it.time.0.saturating_mul(1000));
+            marks.0.entry(it.source()).or_default().push_back(it.time.micros());
         }
         marks
     }
@@ -128,6 +128,6 @@ impl BreakMarks {
     }
 }
 
-fn enclosing(one: Option<Range<u64>>, other: Range<u64>) -> Range<u64> {
+fn enclosing(one: Option<Range<Micros>>, other: Range<Micros>) -> Range<Micros> {
     one.map_or(other.clone(), |one| one.start.min(other.start)..one.end.max(other.end))
 }

@@ -3,7 +3,8 @@
 
 use super::history::TableSnapshot;
 use crate::ingest::ids::IdSet;
-use crate::ingest::model::{IdRange, Source};
+use crate::ingest::ids::MinuteSpan;
+use crate::ingest::model::Source;
 use crate::storage::fenced_log::proofs::{Proofs, SourceProof};
 use crate::tiers::hot::HotTier;
 use crate::tiers::quality::{Bridge, ExternalCover, Hole, Timeline};
@@ -15,11 +16,11 @@ use cryptorun_archive::responses::WithheldMinute;
 use cryptorun_archive::tables::candles::CandleOrigin;
 use cryptorun_archive::tables::trades::synthetic_ids::{is_synthetic_id, synthetic_id_time};
 use cryptorun_core::model::slo::Objective;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::{DataVerdict, UnprovenReason};
 use cryptorun_core::types::time::{Millis, WallTime};
 use std::ops::Range;
 
-const MINUTE_US: u64 = 60_000_000;
 const WITHHELD_MAX: usize = 1_000;
 
 /// The combined data quality of all sources in a response.
@@ -42,7 +43,7 @@ pub fn of_candles(
     hot: &HotTier,
     source: &Source,
     (extent, proofs): (Option<&Extent>, &Proofs),
-    (damage, withheld_us): (&DamagedCandles, Vec<u64>),
+    (damage, withheld_us): (&DamagedCandles, Vec<Micros>),
     history: Option<&TableSnapshot>,
     now: WallTime,
 ) -> Timeline {
@@ -68,11 +69,11 @@ pub fn of_candles(
     let live_from_us = match extent {
         // The oldest remaining candle is complete, so no trade occurred between the retention cutoff and that candle.
         Some(it) if last_expired.is_some() && it.live_from_us == it.first_us => {
-            it.first_us.min(expired_before.0 * 1000)
+            it.first_us.min(expired_before.micros())
         }
-        _ => extent.map_or(u64::MAX, |it| it.live_from_us),
+        _ => extent.map_or(Micros::MAX, |it| it.live_from_us),
     };
-    let linked_to_us = extent.map_or(0, |it| match proof {
+    let linked_to_us = extent.map_or(Micros::ZERO, |it| match proof {
         Some(_) => it.gaps_detectable_to_us,
         // The records no longer have a removed source's proof, but its last candle keeps the result.
         None => it.gaps_detectable_to_us.max(it.complete_to_us),
@@ -128,19 +129,19 @@ pub fn of_trades(
     let all = IdSet::span(held.first().unwrap_or(1), held.last().unwrap_or(0));
     let hole = |ids| {
         let times = hot.ledger().times_around(source, ids);
-        Hole { ids, times: *times.start()..times.end().saturating_add(1) }
+        Hole { ids, times: *times.start()..times.end().saturating_add(Micros(1)) }
     };
     let holes: Vec<Hole> =
         all.without(&held).without(&evidence.not_issued).ranges().map(hole).collect();
     let first = held.first().and_then(|first| evidence.times_us.range(first..).next());
-    let live_from_us = first.map_or(u64::MAX, |(_, at_us)| at_us.saturating_add(1));
+    let live_from_us = first.map_or(Micros::MAX, |(_, at_us)| at_us.saturating_add(Micros(1)));
     let expired_before = history.proofs.expired_before();
     let last_expired = hot.ledger().last_expired_id(source, &held, expired_before);
     let live_from_us = match last_expired.filter(|id| !evidence.lost.contains(*id)) {
         Some(_) => history.kept_from_us(),
         None => live_from_us,
     };
-    Timeline::new(Some(proof), live_from_us, 0, now.since(proof.proven_to) > allowed)
+    Timeline::new(Some(proof), live_from_us, Micros::ZERO, now.since(proof.proven_to) > allowed)
         .with_expired(expired_before, true)
         .with_hidden_tables(history.is_hidden)
         .with_holes(&holes, &evidence, None)
@@ -173,15 +174,15 @@ pub fn summarize<'a>(
     let named = ended.clone().filter(|(source, _)| {
         selection.needs(&source.symbol, followed.clone().map(|(source, _)| &source.symbol))
     });
-    let named = named.filter_map(|(_, it)| it.proven_to()).filter(|end| end.0 * 1000 < times.end);
+    let named = named.filter_map(|(_, it)| it.proven_to()).filter(|end| end.micros() < times.end);
     let proofs = followed.clone().filter_map(|(_, it)| it.proof_time_for(interval, times));
     let proven_to =
         proofs.chain(named).min().or_else(|| ended.filter_map(|(_, it)| it.proven_to()).min());
     let mut withheld = Vec::new();
     for (source, timeline) in timelines {
-        let before_live = IdRange {
-            first: times.start / MINUTE_US,
-            last: times.end.min(timeline.live_from_us()).saturating_sub(1) / MINUTE_US,
+        let before_live = MinuteSpan {
+            first: times.start.minute(),
+            last: times.end.min(timeline.live_from_us()).saturating_sub(Micros(1)).minute(),
         };
         let imported = history.and_then(|it| it.imported_minutes.get(&source.to_string()));
         // Whether an imported time range is complete shows only in its candles, which have not been read yet, so the
@@ -203,7 +204,7 @@ pub fn summarize<'a>(
             WithheldMinute {
                 venue: source.venue.to_string(),
                 symbol: source.symbol.to_string(),
-                time: WallTime(open_us / 1000),
+                time: open_us.wall(),
             }
         }));
     }
@@ -222,7 +223,7 @@ fn prove_after_holes(
     let covered = cover.minutes(Some(CandleOrigin::Venue), Interval::Hour)?;
     let open = extent.holes.iter().filter(|it| Some(it.ids.last) > proof.last_id);
     let last = open
-        .take_while(|it| covered.contains(it.times.end.saturating_sub(1) / MINUTE_US))
+        .take_while(|it| covered.contains(it.times.end.saturating_sub(Micros(1)).minute()))
         .last()?;
     let resumed = SourceProof { last_id: Some(last.ids.last), ..proof };
     let resumed = hot.ledger().id_evidence(source).extend_proof(
@@ -234,12 +235,13 @@ fn prove_after_holes(
     Some((resumed, Bridge { stored_to: proof.proven_to, newest_us: extent.newest_trade?.at_us }))
 }
 
-fn ranges_imported_without_ids(ids: Option<&IdSet>) -> Vec<Range<u64>> {
+fn ranges_imported_without_ids(ids: Option<&IdSet>) -> Vec<Range<Micros>> {
     let timed = ids
         .into_iter()
         .flat_map(|ids| ids.ranges().rev().take_while(|it| is_synthetic_id(it.first)));
-    let mut files: Vec<_> =
-        timed.map(|ids| synthetic_id_time(ids.first)..synthetic_id_time(ids.last) + 1).collect();
+    let mut files: Vec<_> = timed
+        .map(|ids| synthetic_id_time(ids.first)..synthetic_id_time(ids.last) + Micros(1))
+        .collect();
     files.reverse();
     files
 }

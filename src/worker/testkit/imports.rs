@@ -13,17 +13,16 @@ use cryptorun_archive::interval::Interval;
 use cryptorun_archive::tables::candles::{CandleOrigin, TableCandle};
 use cryptorun_archive::tables::external;
 use cryptorun_archive::tables::trades::{Taker, TradeValues as Row};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::WallTime;
 use std::ops::Range;
-
-pub const DAY_US: u64 = 86_400_000_000;
 
 /// Returns an import group with the same trades that `Site::ingest_trades` produces.
 pub fn group_with_ids(ids: impl IntoIterator<Item = u64>) -> Group {
     let row = |id: u64| Row {
         id,
-        at_us: 1_766_015_990_000_000 + id * 1_000_000,
+        at_us: Micros(1_766_015_990_000_000 + id * 1_000_000),
         price: to_table_scale(452_811, 1),
         quantity: to_table_scale(5_100, 8),
         taker: Taker::Buy,
@@ -51,7 +50,7 @@ pub fn daily(symbol: &str, days: Range<u64>) -> CandleGroup {
     let candle = |day: u64| TableCandle {
         venue: "kraken".into(),
         symbol: symbol.clone(),
-        open_us: day * DAY_US,
+        open_us: day * Micros::DAY,
         open: 5,
         high: day.into(),
         low: 2,
@@ -64,7 +63,7 @@ pub fn daily(symbol: &str, days: Range<u64>) -> CandleGroup {
         complete: true,
         revision: 0,
     };
-    let covers = Vec::from_iter(Some(days.start * DAY_US..days.end * DAY_US));
+    let covers = Vec::from_iter(Some(days.start * Micros::DAY..days.end * Micros::DAY));
     let rows = days.map(candle).collect();
     CandleGroup { venue: "kraken".to_owned(), symbol, interval: Interval::Day, covers, rows }
 }
@@ -81,7 +80,7 @@ pub fn candle_batch(import: u64, groups: Vec<CandleGroup>) -> CandleBatch {
 }
 
 /// Returns a region's daily candles of one symbol, in time order.
-pub fn stored_candles(cold: &ColdScope, symbol: &str, times: Range<u64>) -> Vec<TableCandle> {
+pub fn stored_candles(cold: &ColdScope, symbol: &str, times: Range<Micros>) -> Vec<TableCandle> {
     let selection = Selection::of_sources([&format!("kraken:{symbol}")]).during(times);
     let files = cold.versions.run_query_blocking(|store| {
         store.files_during(EXTERNAL, WallTime(u64::MAX), &selection.times)
@@ -99,5 +98,5 @@ pub fn stored_candles(cold: &ColdScope, symbol: &str, times: Range<u64>) -> Vec<
 pub fn stored_spans(cold: &ColdScope, versions: u64) -> Vec<(u64, u64)> {
     let spans = cold.versions.run_query_blocking(|it| it.external_spans(versions)).unwrap();
     let spans = spans.get("kraken:BTC/USD").into_iter().flatten();
-    spans.map(|it| (it.times.start / DAY_US, it.times.end / DAY_US)).collect()
+    spans.map(|it| (it.times.start / Micros::DAY, it.times.end / Micros::DAY)).collect()
 }

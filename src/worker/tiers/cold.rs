@@ -48,7 +48,6 @@ use crate::ingest::decimal::rescale;
 use crate::ingest::model::{Side, Source, Symbol, Trade};
 use crate::storage::fenced_log::fence::Sink;
 use cryptorun_archive::file::SCALE;
-use cryptorun_archive::interval::Interval;
 pub use cryptorun_archive::tables::candles::TABLE as CANDLES;
 pub use cryptorun_archive::tables::external::TABLE as EXTERNAL;
 pub use cryptorun_archive::tables::intervals::TABLE as INTERVALS;
@@ -83,11 +82,6 @@ fn partition_date(at: WallTime) -> String {
     let mut day = at.to_string();
     day.truncate(10);
     day
-}
-
-/// Returns the minute, since the Unix epoch, that contains a time.
-fn minute_of(at_us: u64) -> u64 {
-    at_us / Interval::Minute.micros()
 }
 
 /// Parses a source name as it is written in the tables, such as `kraken:BTC/USD`. Returns `None` for an unknown venue.

@@ -17,6 +17,8 @@ use crate::ingest::feed::FeedEvent;
 use crate::ingest::history::TradeHistory;
 use crate::ingest::ids::{IdSet, SourceIds};
 use crate::ingest::model::{IdRange, Source};
+use crate::ingest::range_set::Span;
+use crate::ingest::range_set::Unit;
 use crate::replication::peers::Regions;
 use crate::scope::conflict::Conflict;
 use crate::scope::refill::Refill;
@@ -33,6 +35,7 @@ use cryptorun_client::session::state::SessionState;
 use cryptorun_core::model::checks::{Check, CheckResult};
 use cryptorun_core::model::loss::format_row_count;
 use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::Quality;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Millis, WallTime};
@@ -338,7 +341,7 @@ impl CoverageTracker {
         let expected = expected.filter(|it| it.first <= it.last);
         let now = self.config.session.reader_time();
         let last_trade =
-            WallTime(self.ledger.last_trade(&source).map_or(0, |(_, at_us)| at_us / 1000));
+            self.ledger.last_trade(&source).map_or(WallTime(0), |(_, at_us)| at_us.wall());
         let in_log = self.config.hot.completeness_proof(&source).proven_to;
         let allowed = self.config.hot.overdue_after(source.venue);
         // A scope that has not written this source yet cannot be late. In that case, use the time up to which the event
@@ -366,8 +369,8 @@ impl CoverageTracker {
         };
         let missing = |ids: IdRange| {
             let times = self.ledger.times_around(&source, ids);
-            let to = WallTime(times.end().div_ceil(1000)).min(now);
-            MissingTrades { ids: to_id_span(ids), from: WallTime(times.start() / 1000), to }
+            let to = WallTime(times.end().div_ceil(Micros(1000))).min(now);
+            MissingTrades { ids: to_id_span(ids), from: times.start().wall(), to }
         };
         let coverage = SourceCoverage {
             region: self.config.region.clone(),
@@ -403,7 +406,7 @@ impl CoverageTracker {
     }
 }
 
-/// Converts a range of ids to its form in the API and in table versions.
-pub(crate) fn to_id_span(ids: IdRange) -> IdSpan {
-    IdSpan { first: ids.first, last: ids.last }
+/// Converts a range of ids or minutes to its form in the API and in table versions.
+pub(crate) fn to_id_span<T: Unit>(ids: Span<T>) -> IdSpan {
+    IdSpan { first: ids.first.into(), last: ids.last.into() }
 }

@@ -58,8 +58,8 @@ use cryptorun_client::session::state::SessionState;
 use cryptorun_core::controller::directive::Want;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::model::trade_comparison::ComparedTrades;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::region::RegionName;
-use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::{HotTrade, TradeConflict};
 use cryptorun_platform::backoff::exponential_delay;
@@ -142,7 +142,7 @@ pub struct StreamView {
     /// The highest trade id received.
     pub last_id: Option<u64>,
     /// The venue time up to which the feed has delivered this source's trades.
-    pub watermark_us: u64,
+    pub watermark_us: Micros,
     /// Ids below `last` that have not been received.
     pub missing: Vec<IdRange>,
     /// The missing ids that neither another region nor the venue can supply.
@@ -163,7 +163,7 @@ pub struct Traffic {
 pub fn to_api(trade: &Trade, via: &Via) -> HotTrade {
     HotTrade {
         id: trade.id,
-        at: WallTime(trade.at_us / 1000),
+        at: trade.at_us.wall(),
         price: render(trade.price.into(), trade.price_scale),
         quantity: render(trade.qty.into(), trade.qty_scale),
         taker: trade.taker.as_str().to_owned(),
@@ -267,7 +267,7 @@ impl HotTier {
         }
         let now = self.now();
         let watermarks = events.iter().filter_map(|event| match event {
-            FeedEvent::Watermark { at_us, .. } => Some(WallTime(at_us / 1000)),
+            FeedEvent::Watermark { at_us, .. } => Some(at_us.wall()),
             _ => None,
         });
         watermarks.max().inspect(|newest| self.config.session.observe_venue_time(*newest));

@@ -11,6 +11,7 @@ use crate::storage::fenced_log::store::RowPage;
 use crate::tiers::context::{AssembledScope, TierContext};
 use async_trait::async_trait;
 use cryptorun_client::session::state::SessionState;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use rusqlite::{Connection, Transaction};
@@ -76,11 +77,11 @@ struct ServedFeed {
 impl ServedFeed {
     fn watermark(&self) -> WallTime {
         let newest = |(_, feed): (_, Arc<FeedReport>)| {
-            feed.symbols.values().map(|symbol| symbol.watermark_us).max().unwrap_or(0)
+            feed.symbols.values().map(|symbol| symbol.watermark_us).max().unwrap_or(Micros::ZERO)
         };
         // Without pairs there is nothing to be behind on.
         let newest_us = self.hot.feeds().map(newest).max();
-        newest_us.map_or_else(|| self.session.cluster_time(), |us| WallTime(us / 1000))
+        newest_us.map_or_else(|| self.session.cluster_time(), |us| us.wall())
     }
 }
 

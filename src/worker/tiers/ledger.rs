@@ -19,6 +19,7 @@ use crate::storage::findings::StoredPart;
 use crate::tiers::quality::IdEvidence;
 use cryptorun_archive::breaks::Interruption;
 use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Millis, WallTime};
@@ -74,7 +75,7 @@ struct SourceRecord {
     /// Ids that neither another region nor the venue could supply, and those that are not fetched after an absence.
     lost: IdSet,
     /// Trade times by id, for the first trade that any region received and for both ends of each id range.
-    times_us: BTreeMap<u64, u64>,
+    times_us: BTreeMap<u64, Micros>,
     /// For each scope, the lowest id of a live (not imported) trade that the scope has ever held.
     tier_starts: BTreeMap<ScopeId, u64>,
     /// The highest id in the segments that the event log has deleted.
@@ -362,7 +363,7 @@ impl Ledger {
         stored: &IdSet,
         before: WallTime,
     ) -> Option<u64> {
-        let before_us = Some(before.0.saturating_mul(1000)).filter(|it| *it > 0)?;
+        let before_us = Some(before.micros()).filter(|it| *it > Micros::ZERO)?;
         let state = lock(&self.0);
         let times_us = &state.sources.get(source)?.times_us;
         let (first, _) = times_us.first_key_value().filter(|(_, at_us)| **at_us < before_us)?;
@@ -396,12 +397,12 @@ impl Ledger {
     }
 
     /// Returns the time range in which the trades with these ids must have happened.
-    pub fn times_around(&self, source: &Source, ids: IdRange) -> RangeInclusive<u64> {
+    pub fn times_around(&self, source: &Source, ids: IdRange) -> RangeInclusive<Micros> {
         let state = lock(&self.0);
         let times = state.sources.get(source).map(|it| &it.times_us);
         let from = times.and_then(|it| it.range(..=ids.first).next_back());
         let to = times.and_then(|it| it.range(ids.last..).next());
-        from.map_or(0, |it| *it.1)..=to.map_or(u64::MAX, |it| *it.1)
+        from.map_or(Micros::ZERO, |it| *it.1)..=to.map_or(Micros::MAX, |it| *it.1)
     }
 
     /// Checks that imported trades, given as `(id, time)` pairs, are in order with the live trades. Describes the first
@@ -409,31 +410,32 @@ impl Ledger {
     pub fn find_order_contradiction(
         &self,
         source: &Source,
-        mut trades: impl Iterator<Item = (u64, u64)>,
+        mut trades: impl Iterator<Item = (u64, Micros)>,
     ) -> Option<String> {
         /// Allows for rounded times in imported files, and for venue times that step back slightly.
-        const TOLERANCE_US: u64 = 60_000_000;
+        const TOLERANCE_US: Micros = Micros::MINUTE;
         let times = lock(&self.0).sources.get(source)?.times_us.clone();
         let newest = *times.last_key_value()?.0;
         trades.find_map(|(id, at_us)| {
             let Some((_, after_us)) = times.range(id..).next() else {
                 return Some(format!("id {id} is above the newest live trade, {newest}"));
             };
-            let before_us = times.range(..=id).next_back().map_or(0, |(_, at_us)| *at_us);
+            let before_us =
+                times.range(..=id).next_back().map_or(Micros::ZERO, |(_, at_us)| *at_us);
             let fits = before_us.saturating_sub(TOLERANCE_US) <= at_us
                 && at_us <= after_us.saturating_add(TOLERANCE_US);
-            let at = WallTime(at_us / 1000);
+            let at = at_us.wall();
             (!fits).then(|| format!("id {id} at {at} is out of order with the live trades"))
         })
     }
 
     /// Returns the time of the first trade that any region has received live.
-    pub fn first_time_us(&self, source: &Source) -> Option<u64> {
+    pub fn first_time_us(&self, source: &Source) -> Option<Micros> {
         lock(&self.0).sources.get(source)?.times_us.first_key_value().map(|it| *it.1)
     }
 
     /// Returns the newest trade of a source that any region has reported, as id and time.
-    pub fn last_trade(&self, source: &Source) -> Option<(u64, u64)> {
+    pub fn last_trade(&self, source: &Source) -> Option<(u64, Micros)> {
         let state = lock(&self.0);
         state.sources.get(source)?.times_us.last_key_value().map(|(id, at_us)| (*id, *at_us))
     }
@@ -454,7 +456,7 @@ impl Ledger {
 
     pub(super) fn summary_of(&self, source: &Source) -> SourceSummary {
         let record = lock(&self.0).sources.get(source).cloned().unwrap_or_default();
-        let mark = |(id, at_us): (&u64, &u64)| (*id, *at_us);
+        let mark = |(id, at_us): (&u64, &Micros)| (*id, *at_us);
         let (first, last) = (record.times_us.first_key_value(), record.times_us.last_key_value());
         let ends = first.map(mark).zip(last.map(mark));
         let available = record.retained();
@@ -566,7 +568,7 @@ impl SourceRecord {
     }
 
     fn forget_misnumbered(&mut self) {
-        let is_wrong = |id: &u64, at_us: &mut u64| {
+        let is_wrong = |id: &u64, at_us: &mut Micros| {
             self.facts.is_misnumbered(TradeIdAndTime { id: *id, at_us: *at_us })
         };
         for (id, _) in self.times_us.extract_if(.., is_wrong).collect::<Vec<_>>() {
@@ -596,7 +598,7 @@ impl SourceRecord {
     }
 
     /// Records the id and time of the first and the last trade that another region knows.
-    fn extend_times(&mut self, first: (u64, u64), last: (u64, u64)) {
+    fn extend_times(&mut self, first: (u64, Micros), last: (u64, Micros)) {
         if self.times_us.first_key_value().is_none_or(|(id, _)| first.0 < *id) {
             self.times_us.insert(first.0, first.1);
         }
@@ -633,7 +635,7 @@ fn read(disk: &dyn Disk) -> io::Result<Option<State>> {
 fn oldest_trades(
     log: &EventLog,
     mut sources: BTreeSet<Source>,
-) -> Result<BTreeMap<Source, (u64, u64)>, EventLogError> {
+) -> Result<BTreeMap<Source, (u64, Micros)>, EventLogError> {
     let (mut found, mut at) = (BTreeMap::new(), LogOffset::default());
     while let Some(start) = sources.iter().map(|source| log.start_offset_for(source, 0)).min() {
         let from = at.max(start);
@@ -662,7 +664,8 @@ mod tests {
     #[test]
     fn earlier_trades_become_overdue_after_the_backfill_grace() {
         let (ledger, btc) = (Ledger::default(), source("BTC/USD"));
-        let trade = Trade { id: 50, ..TestWorkersState::default().issue_trade(btc.clone(), 1) };
+        let trade =
+            Trade { id: 50, ..TestWorkersState::default().issue_trade(btc.clone(), Micros(1)) };
         ledger.record_events(&[FeedEvent::Trade(trade, Via::Feed)]);
         let (available, lost) = (IdSet::span(10, 50), IdSet::new());
         let theirs = SourceSummary { source: btc.clone(), available, lost, ends: None };

@@ -60,7 +60,7 @@ impl Prover {
                     let end = set.changes.ends.get(&trade.source);
                     if let Some((observed, end)) = self.observed.get_mut(&trade.source).zip(end) {
                         let is_first =
-                            |it: &TradeIdAndTime| it.id < trade.id && it.at_us / 1000 >= end.0;
+                            |it: &TradeIdAndTime| it.id < trade.id && it.at_us.wall() >= *end;
                         let first = observed.first_after_end.filter(is_first);
                         observed.first_after_end = first.or(Some(trade.id_and_time()));
                     }
@@ -71,7 +71,7 @@ impl Prover {
                 }
                 FeedEvent::Watermark { source, at_us } => {
                     let watermark = &mut self.observed.entry(source.clone()).or_default().watermark;
-                    *watermark = WallTime(*at_us / 1000).max(*watermark);
+                    *watermark = at_us.wall().max(*watermark);
                 }
                 _ => {}
             }
@@ -102,7 +102,7 @@ impl Prover {
             proof.watermark = proof.watermark.max(observed.watermark);
             let follows = |next: &TradeIdAndTime| next.id.checked_sub(1) == proof.last_id;
             if let Some((next, end)) = observed.first_after_end.filter(follows).zip(end) {
-                proof.proven_to = proof.proven_to.max(end.min(WallTime(next.at_us / 1000)));
+                proof.proven_to = proof.proven_to.max(end.min(next.at_us.wall()));
             }
             let added = set.changes.added.get(source).filter(|_| last.is_none());
             let is_behind = added.is_some_and(|at| at.since(proof.proven_to) > CAUGHT_UP_WITHIN);

@@ -19,6 +19,7 @@ use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
 use crate::ingest::sequence::TradeIdAndTime;
 use crate::storage::fenced_log::proofs::SourceProof;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::{Millis, WallTime};
 use std::collections::BTreeMap;
 
@@ -35,7 +36,7 @@ pub struct IdEvidence {
     pub not_recorded: IdSet,
     pub venue_latest: Option<Latest>,
     /// The times of some trades by id, beginning with the first that any region received live.
-    pub times_us: BTreeMap<u64, u64>,
+    pub times_us: BTreeMap<u64, Micros>,
 }
 
 impl IdEvidence {
@@ -63,9 +64,9 @@ impl IdEvidence {
         let linked = newest.filter(|it| Some(it.id) <= last_id).map(|it| it.at_us);
         let times = [venue_latest.map(|it| it.to_us), known, linked].into_iter().flatten();
         let evidence_to = times.filter(|at_us| is_plausible_time(*at_us, now)).max();
-        let proven_to = match (proof.last_id, evidence_to.map(|at_us| WallTime(at_us / 1000))) {
+        let proven_to = match (proof.last_id, evidence_to.map(|at_us| at_us.wall())) {
             (None, None) => {
-                let held_to = newest.map_or(proof.proven_to, |it| WallTime(it.at_us / 1000));
+                let held_to = newest.map_or(proof.proven_to, |it| it.at_us.wall());
                 return SourceProof { proven_to: proof.proven_to.min(held_to), ..proof };
             }
             (None, Some(evidence_to)) if last_id.is_some() => evidence_to,
@@ -96,8 +97,8 @@ impl IdEvidence {
 }
 
 /// Returns whether a venue timestamp is at most [`FUTURE_TOLERANCE`] ahead of `now`.
-pub fn is_plausible_time(at_us: u64, now: WallTime) -> bool {
-    at_us / 1000 <= now.0.saturating_add(FUTURE_TOLERANCE.0)
+pub fn is_plausible_time(at_us: Micros, now: WallTime) -> bool {
+    at_us.wall() <= now + FUTURE_TOLERANCE
 }
 
 /// Returns whether a candle with the trades in `ids` has every trade of its interval, which ends at `end_us`.
@@ -107,7 +108,7 @@ pub fn is_plausible_time(at_us: u64, now: WallTime) -> bool {
 /// between a complete candle and its stored neighbours therefore had no trades.
 pub fn is_complete(
     ids: IdRange,
-    end_us: u64,
+    end_us: Micros,
     held: &IdSet,
     not_issued: &IdSet,
     proven_to: WallTime,
@@ -116,7 +117,7 @@ pub fn is_complete(
     let first =
         not_issued.range_containing(before).map_or(before, |run| run.first.saturating_sub(1));
     let after = ids.last.saturating_add(1);
-    let last = match held.last() == Some(ids.last) && proven_to.0.saturating_mul(1000) >= end_us {
+    let last = match held.last() == Some(ids.last) && proven_to.micros() >= end_us {
         true => ids.last,
         false => not_issued.range_containing(after).map_or(after, |run| run.last.saturating_add(1)),
     };

@@ -15,6 +15,7 @@ use crate::ingest::model::Source;
 use crate::storage::event_log::LoggedEvent;
 use cryptorun_core::model::config::market::Listing;
 use cryptorun_core::model::universe::UniverseSpan;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::{Millis, WallTime};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -130,9 +131,9 @@ impl SourceSet {
     }
 
     /// Returns whether the scope records the source's data of the time `at_us`.
-    pub fn records(&self, source: &Source, at_us: u64) -> bool {
+    pub fn records(&self, source: &Source, at_us: Micros) -> bool {
         self.current.contains(source)
-            || self.changes.ends.get(source).is_some_and(|end| at_us / 1000 < end.0)
+            || self.changes.ends.get(source).is_some_and(|end| at_us.wall() < *end)
     }
 
     /// Returns whether the source is current or was removed within the last week.

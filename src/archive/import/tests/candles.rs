@@ -12,13 +12,13 @@ use crate::import::table::ImportTable;
 use crate::import::{ImportError, ImportErrorKind, ImportOptions};
 use crate::interval::Interval;
 use crate::tables::candles::TableCandle;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
 use std::sync::atomic::AtomicU64;
 
 /// 2024-01-01T00:00:00Z, a Monday.
 const START: u64 = 1_704_067_200;
 pub(super) const HOUR: u64 = 3_600;
-const SECOND_US: u64 = 1_000_000;
 
 #[derive(Debug)]
 pub(super) struct Imported {
@@ -36,7 +36,7 @@ impl Imported {
 
     /// Returns the covered times in steps of `seconds` since [`START`].
     fn covers(&self, seconds: u64) -> Vec<(u64, u64)> {
-        let step = |at_us: u64| (at_us / SECOND_US - START) / seconds;
+        let step = |at_us: Micros| (at_us / Micros::SECOND - START) / seconds;
         let mut covers: Vec<_> = self
             .groups
             .iter()
@@ -70,7 +70,7 @@ fn import_saved_at(
         assert_eq!(table.kind(), RowKind::Candles, "{text}");
         let (mut collector, mut groups, mut unreadable) =
             (CandleCollector::new(options), Vec::new(), Vec::new());
-        for row in CandleReader::new(table, saved.map(|it| it * SECOND_US))? {
+        for row in CandleReader::new(table, saved.map(|it| it * Micros::SECOND))? {
             match row {
                 Ok(row) => groups.extend(collector.add(row)?),
                 Err(error) if error.line.is_none() => return Err(error),
@@ -81,7 +81,7 @@ fn import_saved_at(
             }
         }
         groups.extend(collector.flush()?);
-        groups.iter().for_each(|group| group.validate(u64::MAX).unwrap());
+        groups.iter().for_each(|group| group.validate(Micros::MAX).unwrap());
         Ok(Imported { groups, omissions: collector.omissions, unreadable })
     })
 }
@@ -181,7 +181,7 @@ fn files_of_venues_and_tools_give_the_same_candles() {
             let it = &found.rows()[2];
             assert_eq!(
                 (it.source().as_str(), it.open_us),
-                ("kraken:BTC/USD", 1_704_074_400_000_000)
+                ("kraken:BTC/USD", Micros::secs(1_704_074_400))
             );
             assert_eq!(
                 [it.open, it.high, it.low, it.close, it.volume],
@@ -256,7 +256,7 @@ fn doubtful_files_are_refused_with_an_option_that_resolves_the_doubt() {
         let first = import(name, &text, &options).unwrap().rows().remove(0);
         assert_eq!(
             (first.open_us, first.open, first.close, first.volume),
-            (START * SECOND_US, 100 * ONE, 101 * ONE, 2 * ONE)
+            (START * Micros::SECOND, 100 * ONE, 101 * ONE, 2 * ONE)
         );
     }
 }
@@ -389,7 +389,7 @@ fn unfinished_and_empty_candles_are_left_out() {
         + &ccxt(HOUR, 6..9);
     let during_last = START + 8 * HOUR + 60;
     let now = ImportOptions {
-        latest_us: Some(during_last * SECOND_US + FUTURE_TOLERANCE_US),
+        latest_us: Some(during_last * Micros::SECOND + FUTURE_TOLERANCE_US),
         ..kraken()
     };
     for found in [
@@ -414,10 +414,10 @@ fn a_hole_is_quiet_only_if_it_is_short_or_usual() {
     };
     let around =
         |hole: std::ops::Range<u64>| (0..400).filter(|n| !hole.contains(n)).collect::<Vec<_>>();
-    assert_eq!(covers(60, around(200..205), false), [(0, 400)]);
-    assert_eq!(covers(60, around(200..206), false), [(0, 200), (206, 400)]);
-    assert_eq!(covers(HOUR, around(200..201), false), [(0, 200), (201, 400)]);
-    assert_eq!(covers(HOUR, around(100..300), true), [(0, 400)]);
+    assert_eq!(covers(60, around(Micros(200).0..Micros(205).0), false), [(0, 400)]);
+    assert_eq!(covers(60, around(Micros(200).0..Micros(206).0), false), [(0, 200), (206, 400)]);
+    assert_eq!(covers(HOUR, around(Micros(200).0..Micros(201).0), false), [(0, 200), (201, 400)]);
+    assert_eq!(covers(HOUR, around(Micros(100).0..Micros(300).0), true), [(0, 400)]);
     let thin = |start: u64| (0..200).map(move |n| start + n * 20 + n * n % 17);
     assert_eq!(covers(60, thin(0).collect(), false).len(), 1);
     assert_eq!(

@@ -8,15 +8,14 @@ use crate::interval::Interval;
 use crate::tables::candles::{CandleOrigin, TableCandle};
 use crate::tables::trades::tests::trade;
 use crate::tables::trades::{TableTrade, TradeValues};
+use cryptorun_core::types::market_time::Micros;
 use std::collections::BTreeSet;
 
 /// 2024-01-01T00:00:00Z, a Monday.
-const START_US: u64 = 1_704_067_200_000_000;
-const HOUR_US: u64 = 3_600_000_000;
-const DAY_US: u64 = 24 * HOUR_US;
+const START_US: Micros = Micros::days(19723);
 
 /// Returns the groups of a file without ids. Each trade's quantity is `mark`.
-fn file(pair: usize, mark: i128, times_us: impl Iterator<Item = u64>) -> Vec<Group> {
+fn file(pair: usize, mark: i128, times_us: impl Iterator<Item = Micros>) -> Vec<Group> {
     let symbol: cryptorun_core::types::symbol::Symbol = format!("P{pair}/USD").parse().unwrap();
     let mut collector = Collector::new(false);
     let row = |at_us| TableTrade {
@@ -54,13 +53,14 @@ fn sorted_trades<'a>(groups: impl IntoIterator<Item = &'a Group>) -> Vec<(&'a st
 #[test]
 fn table_files_follow_the_days_and_not_the_pairs() {
     let half_years = |pair| {
-        [0, 4_380].map(|first| file(pair, 1, (first..first + 4_380).map(|hour| hour * HOUR_US)))
+        [0, 4_380]
+            .map(|first| file(pair, 1, (first..first + 4_380).map(|hour| hour * Micros::HOUR)))
     };
     let groups: Vec<Group> = (0..40).flat_map(half_years).flatten().collect();
     let (batches, _) = spool(groups.clone());
     let days = |batch: &Vec<Group>| {
         BTreeSet::from_iter(
-            batch.iter().flat_map(|it| it.trades.iter()).map(|it| it.at_us / DAY_US),
+            batch.iter().flat_map(|it| it.trades.iter()).map(|it| it.at_us / Micros::DAY),
         )
         .len()
     };
@@ -71,8 +71,9 @@ fn table_files_follow_the_days_and_not_the_pairs() {
 
 #[test]
 fn a_file_is_sent_in_full_before_one_that_overlaps_it() {
-    let days =
-        |pair, mark, first: u64| file(pair, mark, (first..first + 300).map(|day| day * DAY_US));
+    let days = |pair, mark, first: u64| {
+        file(pair, mark, (first..first + 300).map(|day| day * Micros::DAY))
+    };
     let (batches, _) = spool([days(0, 1, 100), days(0, 2, 0), days(1, 1, 0)].into_iter().flatten());
     let mut marks: Vec<i128> =
         batches.iter().flatten().flat_map(|it| it.trades.iter()).map(|it| it.quantity).collect();
@@ -83,7 +84,7 @@ fn a_file_is_sent_in_full_before_one_that_overlaps_it() {
 
 #[test]
 fn busy_markets_leave_the_spool_while_they_are_read() {
-    let groups = file(0, 1, (0..ROWS_MAX as u64 * 2).map(|n| n * 10_000));
+    let groups = file(0, 1, (0..ROWS_MAX as u64 * 2).map(|n| Micros(n * 10_000)));
     let (batches, early) = spool(groups.clone());
     assert!(early > 0 && sorted_trades(batches.iter().flatten()) == sorted_trades(&groups));
 }

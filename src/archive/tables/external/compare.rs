@@ -1,7 +1,7 @@
 //! Compares the candles of a batch with the stored candles of the same source, interval and origin.
 
 use crate::tables::candles::TableCandle;
-use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::wire::ImportedRows;
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ pub struct CandleComparison {
 pub fn compare(
     source: String,
     mut rows: Vec<TableCandle>,
-    stored: &BTreeMap<u64, TableCandle>,
+    stored: &BTreeMap<Micros, TableCandle>,
 ) -> CandleComparison {
     rows.sort_by_key(|row| row.open_us);
     let mut counts = ImportedRows { source, ..ImportedRows::default() };
@@ -32,7 +32,7 @@ pub fn compare(
         for (place, row) in same_time.iter().enumerate() {
             match differing_value(known.unwrap_or(first), row) {
                 Some(value) => {
-                    let at = WallTime(row.open_us / 1000);
+                    let at = row.open_us.wall();
                     counts.conflicting += 1;
                     conflict.get_or_insert_with(|| {
                         format!("the candle of {at} has another {value} than the one {other}")

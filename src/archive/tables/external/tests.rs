@@ -9,15 +9,14 @@ use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-const HOUR_US: u64 = 3_600_000_000;
 /// 2024-01-01, a Monday.
-const START_US: u64 = 1_704_067_200_000_000;
+const START_US: Micros = Micros::days(19723);
 
 fn candle(symbol: &str, hour: u64) -> TableCandle {
     TableCandle {
         venue: "kraken".into(),
         symbol: symbol.parse().unwrap(),
-        open_us: START_US + hour * HOUR_US,
+        open_us: START_US + hour * Micros::HOUR,
         open: 5,
         high: 9 + i128::from(hour * hour),
         low: 2,
@@ -38,7 +37,7 @@ fn group(hours: std::ops::Range<u64>) -> CandleGroup {
         symbol: "BTC/USD".parse().unwrap(),
         interval: Interval::Hour,
         covers: Vec::from_iter(Some(
-            START_US + hours.start * HOUR_US..START_US + hours.end * HOUR_US,
+            START_US + hours.start * Micros::HOUR..START_US + hours.end * Micros::HOUR,
         )),
         rows: hours.map(|hour| candle("BTC/USD", hour)).collect(),
     }
@@ -46,11 +45,11 @@ fn group(hours: std::ops::Range<u64>) -> CandleGroup {
 
 #[test]
 fn partitions_begin_on_the_first_day_of_the_month() {
-    let at = |text| WallTime::parse(text).unwrap().0 * 1000;
+    let at = |text| WallTime::parse(text).unwrap().micros();
     assert_eq!(partition_start(at("2024-02-29T23:59:59Z")), at("2024-02-01T00:00:00Z"));
     assert_eq!(partition_start(at("2024-03-01T00:00:00Z")), at("2024-03-01T00:00:00Z"));
-    assert_eq!(partition_start(5), 0);
-    assert!(partition_start(u64::MAX) > 0);
+    assert_eq!(partition_start(Micros(5)), Micros::ZERO);
+    assert!(partition_start(Micros::MAX) > Micros::ZERO);
 }
 
 #[test]
@@ -85,7 +84,7 @@ fn one_symbol_is_read_from_a_compacted_file_without_reading_the_others() {
     let left = filter(merged.clone(), |it| &*it.import != "I-1").unwrap().unwrap();
     assert_eq!(
         (left.rows, left.first_us, left.last_us),
-        (17_500, START_US, START_US + 696 * HOUR_US)
+        (17_500, START_US, START_US + 696 * Micros::HOUR)
     );
     assert!(!has_rows_of(Bytes::from(left.bytes), "I-1").unwrap());
     assert!(filter(merged, |_| false).unwrap().is_none());
@@ -117,19 +116,19 @@ fn batch_round_trips_and_a_damaged_one_never_decodes_to_the_original() {
 
 #[test]
 fn invalid_candles_are_refused_with_their_cause() {
-    let now_us = START_US + 4 * HOUR_US;
+    let now_us = START_US + 4 * Micros::HOUR;
     assert_eq!(group(0..4).validate(now_us), Ok(()));
     type Change = fn(&mut TableCandle);
     let cases: [(Change, CandleFault); 10] = [
-        (|it| it.open_us += 60_000_000, CandleFault::Unaligned(Interval::Hour)),
-        (|it| it.open_us += 3 * HOUR_US, CandleFault::Unfinished),
+        (|it| it.open_us += Micros::MINUTE, CandleFault::Unaligned(Interval::Hour)),
+        (|it| it.open_us += 3 * Micros::HOUR, CandleFault::Unfinished),
         (|it| it.low = 0, CandleFault::PriceNotPositive),
         (|it| it.close = 1, CandleFault::OutsideLowAndHigh),
         (|it| it.open = 11, CandleFault::OutsideLowAndHigh),
         (|it| it.volume = 0, CandleFault::NoVolume),
         (|it| it.taker_buy_volume = Some(it.volume + 1), CandleFault::TakerBuyVolume),
         (|it| it.high = i128::MAX, CandleFault::TooLarge),
-        (|it| it.open_us -= 2 * HOUR_US, CandleFault::NotCovered),
+        (|it| it.open_us -= 2 * Micros::HOUR, CandleFault::NotCovered),
         (|it| it.venue = "okx".into(), CandleFault::OtherSource),
     ];
     for (change, expected) in cases {
@@ -162,7 +161,7 @@ fn each_row_is_new_known_repeated_or_conflicting() {
 
 #[test]
 fn uncovered_times_are_whole_intervals_outside_the_spans_of_one_origin() {
-    let hours = |from: u64, to: u64| from * HOUR_US..to * HOUR_US;
+    let hours = |from: u64, to: u64| from * Micros::HOUR..to * Micros::HOUR;
     let span = |origin, times| ExternalSpan {
         interval: Interval::Hour,
         origin,
@@ -176,7 +175,7 @@ fn uncovered_times_are_whole_intervals_outside_the_spans_of_one_origin() {
         span(venue, hours(20, 30)),
         span(file, hours(0, 99)),
     ];
-    let found = uncovered(&spans, Interval::Hour, venue, 1..10 * HOUR_US + 1);
+    let found = uncovered(&spans, Interval::Hour, venue, Micros(1)..10 * Micros::HOUR + Micros(1));
     assert_eq!(found, [hours(1, 2), hours(6, 10)]);
     assert_eq!(uncovered(&spans, Interval::Hour, file, hours(5, 9)), []);
 }

@@ -1,6 +1,7 @@
 //! The trades of one source, held by column.
 
 use super::{TableTrade, Taker};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::wire::IdSpan;
 use std::borrow::Cow;
@@ -10,7 +11,7 @@ use std::ops::Range;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TradeValues {
     pub id: u64,
-    pub at_us: u64,
+    pub at_us: Micros,
     pub price: i128,
     pub quantity: i128,
     pub taker: Taker,
@@ -27,7 +28,7 @@ impl From<&TableTrade> for TradeValues {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TradeColumns {
     pub(crate) ids: Vec<u64>,
-    pub(crate) times_us: Vec<u64>,
+    pub(crate) times_us: Vec<Micros>,
     pub(crate) prices: Vec<i128>,
     pub(crate) quantities: Vec<i128>,
     pub(crate) takers: Vec<Taker>,
@@ -63,7 +64,7 @@ impl TradeColumns {
         &self.ids
     }
 
-    pub fn times_us(&self) -> &[u64] {
+    pub fn times_us(&self) -> &[Micros] {
         &self.times_us
     }
 
@@ -135,18 +136,18 @@ impl TradeColumns {
     }
 
     /// Returns the runs of consecutive trades that are in the same period, each with the period's start.
-    pub fn periods(&self, period_us: u64) -> impl Iterator<Item = (u64, Range<usize>)> + '_ {
+    pub fn periods(&self, period_us: Micros) -> impl Iterator<Item = (Micros, Range<usize>)> + '_ {
         let mut next = 0;
         std::iter::from_fn(move || {
-            let (first, start_us) = (next, self.times_us.get(next)? / period_us * period_us);
-            let is_within = |at_us: &&u64| at_us.wrapping_sub(start_us) < period_us;
+            let (first, start_us) = (next, self.times_us.get(next)?.floor(period_us));
+            let is_within = |at_us: &&Micros| at_us.0.wrapping_sub(start_us.0) < period_us.0;
             next += self.times_us[first..].iter().take_while(is_within).count();
             Some((start_us, first..next))
         })
     }
 
     /// Splits the trades into their [`Self::periods`].
-    pub fn split_by_period(self, period_us: u64) -> Vec<(u64, Self)> {
+    pub fn split_by_period(self, period_us: Micros) -> Vec<(Micros, Self)> {
         match &self.periods(period_us).collect::<Vec<_>>()[..] {
             [(start_us, _)] => vec![(*start_us, self)],
             all => {

@@ -137,7 +137,7 @@ pub async fn run(args: Import, context: &mut Context) -> CommandResult {
         interval: args.interval,
         has_quiet_holes: args.quiet_holes,
         skips_conflicts: args.skip_conflicts,
-        latest_us: Some(SystemClock.wall().0 * 1000 + FUTURE_TOLERANCE_US),
+        latest_us: Some(SystemClock.wall().micros() + FUTURE_TOLERANCE_US),
     });
     let (mut files, mut staged) = (Vec::new(), StagedRows::default());
     let filter =

@@ -80,13 +80,12 @@ impl Breaks {
             time,
             verdict,
         };
-        let is_meant =
-            |it: &BreakDecision| self.at.is_none_or(|at| it.is_about(at.0.saturating_mul(1000)));
+        let is_meant = |it: &BreakDecision| self.at.is_none_or(|at| it.is_about(at.micros()));
         let has_undecided = self.at.is_none() && breaks.iter().any(|it| it.verdict.is_none());
         let open = breaks.iter().filter(|it| !has_undecided || it.verdict.is_none());
         let mut meant: Vec<_> =
             open.map(|it| decide(&it.venue, &it.symbol, it.time)).filter(is_meant).collect();
-        meant.dedup_by(|a, b| a.source() == b.source() && b.is_about(a.time.0 * 1000));
+        meant.dedup_by(|a, b| a.source() == b.source() && b.is_about(a.time.micros()));
         let SourceArgs { symbols, venues } = &self.sources;
         match (&meant[..], &venues[..], &symbols[..], self.at) {
             ([only], ..) => Ok(only.clone()),

@@ -6,9 +6,15 @@ use super::spec::binance_pair_name;
 use crate::candles::{CandleApi, CandleRequest, Row, VenueCandle, parse_rows};
 use crate::model::Symbol;
 use crate::venue::DecodeError;
+use cryptorun_core::types::market_time::Micros;
 
-pub(super) const API: CandleApi =
-    CandleApi { path, rows: parse_rows, time_unit_us: 1_000, candle, finished_column: None };
+pub(super) const API: CandleApi = CandleApi {
+    path,
+    rows: parse_rows,
+    time_unit_us: Micros(1_000),
+    candle,
+    finished_column: None,
+};
 
 /// Omits `startTime`, so that a short list means that the venue has no earlier candle.
 fn path(symbol: &Symbol, request: &CandleRequest) -> String {
@@ -18,7 +24,7 @@ fn path(symbol: &Symbol, request: &CandleRequest) -> String {
         minutes => format!("{minutes}m"),
     };
     let (pair, last_ms) =
-        (binance_pair_name(symbol), request.times_us.end.saturating_sub(1) / 1_000);
+        (binance_pair_name(symbol), request.times_us.end.saturating_sub(Micros(1)).wall().0);
     let limit = request.count();
     format!("/api/v3/klines?symbol={pair}&interval={interval}&endTime={last_ms}&limit={limit}")
 }

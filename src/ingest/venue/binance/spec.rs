@@ -6,6 +6,7 @@ use crate::model::{Symbol, VenueId};
 use crate::rest::RestLimits;
 use crate::venue::spec::{ConnectionKind, VenueSpec};
 use crate::venue::{BookExtent, Capabilities, Channel, Paging};
+use cryptorun_core::types::market_time::Micros;
 use std::time::Duration;
 
 pub(crate) static SPEC: VenueSpec = VenueSpec {
@@ -14,7 +15,7 @@ pub(crate) static SPEC: VenueSpec = VenueSpec {
     rest_url: "https://api.binance.us",
     dollar_quotes: &["USD"],
     book_depths: &[100, 500, 1_000, 5_000],
-    time_tolerance_us: 0,
+    time_tolerance_us: Micros::ZERO,
     priority: 2,
     earlier_trades_advice: None,
     candle_offer: CandleOffer {

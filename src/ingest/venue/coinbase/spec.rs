@@ -1,11 +1,12 @@
 //! The addresses, limits, page sizes and names of Coinbase.
 
 use super::{Coinbase, candles, tickers};
-use crate::candles::{CandleOffer, MINUTE_US};
+use crate::candles::CandleOffer;
 use crate::model::VenueId;
 use crate::rest::RestLimits;
 use crate::venue::spec::{ConnectionKind, VenueSpec};
 use crate::venue::{BookExtent, Capabilities, Channel, Paging};
+use cryptorun_core::types::market_time::Micros;
 use std::time::Duration;
 
 pub(crate) static SPEC: VenueSpec = VenueSpec {
@@ -14,7 +15,7 @@ pub(crate) static SPEC: VenueSpec = VenueSpec {
     rest_url: "https://api.exchange.coinbase.com",
     dollar_quotes: &["USD"],
     book_depths: &[],
-    time_tolerance_us: 0,
+    time_tolerance_us: Micros::ZERO,
     priority: 3,
     earlier_trades_advice: None,
     candle_offer: CandleOffer {
@@ -22,7 +23,7 @@ pub(crate) static SPEC: VenueSpec = VenueSpec {
         page_size: 300,
         is_newest_only: false,
         // The venue marks no candle as unfinished, and a candle that is late looks like an interval without trades.
-        settle_us: MINUTE_US,
+        settle_us: Micros::MINUTE,
         lists_quiet_intervals: false,
     },
     connections: &[ConnectionKind { path: "", new_adapter: || Box::<Coinbase>::default() }],

@@ -8,10 +8,11 @@ use super::spec::{is_tokenized, rest_name};
 use crate::candles::{CandleApi, CandleRequest, Row, VenueCandle, malformed, parse_rows};
 use crate::model::Symbol;
 use crate::venue::{Channel, DecodeError};
+use cryptorun_core::types::market_time::Micros;
 use serde_json::value::RawValue;
 
 pub(super) const API: CandleApi =
-    CandleApi { path, rows, time_unit_us: 1_000_000, candle, finished_column: None };
+    CandleApi { path, rows, time_unit_us: Micros::SECOND, candle, finished_column: None };
 
 fn path(symbol: &Symbol, request: &CandleRequest) -> String {
     // `since` is exclusive.

@@ -3,6 +3,7 @@
 //! REST uses its own pair names: `BTC/USD` is requested as `XBTUSD` and returned as `XXBTZUSD`.
 
 use super::spec::{PAGE_SIZE, SPEC, is_tokenized, rest_name};
+use cryptorun_core::types::market_time::Micros;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
@@ -16,10 +17,11 @@ use crate::model::{Instrument, Side, Symbol, Trade, VenueId};
 use crate::venue::{Channel, DecodeError, LATEST_TRADES_COUNT, TradeCursor, TradePage};
 use crate::venue_time::unix_seconds_us;
 
-pub(super) fn trades_path(symbol: &Symbol, since_us: u64) -> String {
+pub(super) fn trades_path(symbol: &Symbol, since_us: Micros) -> String {
     // The venue's cursor is exclusive and in nanoseconds, and our time may be rounded up, so start slightly earlier.
     // Trades that are listed again are deduplicated by id.
-    let since_ns = since_us.saturating_sub(1 + SPEC.time_tolerance_us).saturating_mul(1_000);
+    let since_ns =
+        since_us.saturating_sub(SPEC.time_tolerance_us + Micros(1)).0.saturating_mul(1_000);
     trades_query(symbol, &format!("since={since_ns}&count={PAGE_SIZE}"))
 }
 
@@ -115,7 +117,7 @@ pub(super) fn decode_trades(
         None => 0,
     };
     // A full page may be followed by another; a short page is the current end of the list.
-    let next = (rows.len() >= PAGE_SIZE).then_some(TradeCursor { at_us: cursor, id: None });
+    let next = (rows.len() >= PAGE_SIZE).then_some(TradeCursor { at_us: Micros(cursor), id: None });
     Ok(TradePage { next, ..page })
 }
 
@@ -192,14 +194,14 @@ mod tests {
         let page = decode_trades(&btc(), body).expect("a page");
         let [first, second] = page.trades.as_slice() else { panic!("two trades") };
         assert_eq!((first.id, first.price, first.qty), (61_044_952, 302_434, 34_507_674));
-        assert_eq!((first.taker, first.at_us), (Side::Buy, 1_688_669_597_827_736));
+        assert_eq!((first.taker, first.at_us.0), (Side::Buy, 1_688_669_597_827_736));
         assert_eq!((second.id, second.taker), (61_044_953, Side::Sell));
         assert_eq!(page.next, None, "a short page is the last one so far");
     }
 
     #[test]
     fn pair_is_requested_by_its_legacy_name() {
-        let path = trades_path(&btc().symbol, 1_688_669_597_827_736);
+        let path = trades_path(&btc().symbol, Micros(1_688_669_597_827_736));
         assert_eq!(path, "/0/public/Trades?pair=XBTUSD&since=1688669597827734000&count=1000");
     }
 
@@ -207,7 +209,7 @@ mod tests {
     fn tokenized_share_is_requested_with_its_asset_class() {
         let share: Symbol = "AAPLx/USD".parse().expect("a pair");
         assert_eq!(
-            trades_path(&share, 1),
+            trades_path(&share, Micros(1)),
             "/0/public/Trades?pair=AAPLxUSD&since=0&count=1000&asset_class=tokenized_asset"
         );
         assert_eq!(

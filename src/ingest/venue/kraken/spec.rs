@@ -6,6 +6,7 @@ use crate::model::{Symbol, VenueId};
 use crate::rest::RestLimits;
 use crate::venue::spec::{ConnectionKind, VenueSpec};
 use crate::venue::{BookExtent, Capabilities, Channel, Paging};
+use cryptorun_core::types::market_time::Micros;
 use std::time::Duration;
 
 pub(crate) static SPEC: VenueSpec = VenueSpec {
@@ -15,7 +16,7 @@ pub(crate) static SPEC: VenueSpec = VenueSpec {
     dollar_quotes: &["USD"],
     book_depths: &[10, 25, 100, 500, 1_000],
     // Kraken keeps nanoseconds, and REST prints them as a binary double, which can round into the next microsecond.
-    time_tolerance_us: 1,
+    time_tolerance_us: Micros(1),
     priority: 0,
     earlier_trades_advice: None,
     candle_offer: CandleOffer {

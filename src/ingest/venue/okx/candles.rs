@@ -7,11 +7,12 @@ use crate::candles::{CandleApi, CandleRequest, Row, VenueCandle};
 use crate::fields::format_dashed;
 use crate::model::Symbol;
 use crate::venue::{Channel, DecodeError};
+use cryptorun_core::types::market_time::Micros;
 
 pub(super) const API: CandleApi = CandleApi {
     path,
     rows: |body| parse_rest_response(Channel::Trade, body),
-    time_unit_us: 1_000,
+    time_unit_us: Micros(1_000),
     candle,
     finished_column: Some(8),
 };
@@ -24,7 +25,7 @@ fn path(symbol: &Symbol, request: &CandleRequest) -> String {
         minutes => format!("{minutes}m"),
     };
     // Despite its name, `after` selects the candles before a time.
-    let (product, end_ms) = (format_dashed(symbol), request.times_us.end / 1_000);
+    let (product, end_ms) = (format_dashed(symbol), request.times_us.end.wall().0);
     let limit = request.count();
     format!(
         "/api/v5/market/history-candles?instId={product}&bar={bar}&after={end_ms}&limit={limit}"

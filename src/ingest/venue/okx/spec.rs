@@ -6,6 +6,7 @@ use crate::model::VenueId;
 use crate::rest::RestLimits;
 use crate::venue::spec::{ConnectionKind, VenueSpec};
 use crate::venue::{BookExtent, Capabilities, Channel, Paging};
+use cryptorun_core::types::market_time::Micros;
 use std::time::Duration;
 
 pub(crate) static SPEC: VenueSpec = VenueSpec {
@@ -15,7 +16,7 @@ pub(crate) static SPEC: VenueSpec = VenueSpec {
     // The American entity has merged its USD books into its USDC books.
     dollar_quotes: &["USDC", "USD"],
     book_depths: &[],
-    time_tolerance_us: 0,
+    time_tolerance_us: Micros::ZERO,
     priority: 1,
     earlier_trades_advice: Some(
         "okx lists the trades of about the last 80 days; for earlier ones, import its daily files with \

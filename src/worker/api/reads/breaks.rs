@@ -7,6 +7,7 @@ use crate::query::limit::{RowLimit, estimate_rows};
 use axum::Json;
 use cryptorun_archive::breaks::PriceBreak;
 use cryptorun_archive::interval::Interval;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::Millis;
 use serde::Deserialize;
 
@@ -32,7 +33,7 @@ pub(in crate::api) async fn breaks(
     let scopes = api.readable_group_scopes(&peer, q.group.as_deref(), true)?;
     let since = parameters::time(q.since.as_deref(), now)?.unwrap_or(now - DEFAULT_SPAN);
     let selection = parameters::parse_sources(&api.hot, q.venues.as_deref(), q.symbols.as_deref())?;
-    let selection = selection.during(since.0.saturating_mul(1000)..u64::MAX);
+    let selection = selection.during(since.micros()..Micros::MAX);
     let (reader, history) = api.candle_reader(&scopes, &selection, None).await?;
     api.ensure_stored(&scopes, &selection, &reader.live_sources, history.as_ref())?;
     api.worker

@@ -17,6 +17,7 @@ use cryptorun_archive::export::{ExportFormat, ExportOptions, Numbers};
 use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::{DataOrigin, FactorRow};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::Quality;
 use cryptorun_core::types::time::WallTime;
 use filter::{Order, RowFilter};
@@ -77,23 +78,24 @@ pub(in crate::api) async fn factors(
     let mut read = FactorsRead { scopes, selection, filter: RowFilter::new(&q)?, options };
     let now = api.session.reader_time();
     let micros = |text: &Option<String>| {
-        parameters::time(text.as_deref(), now).map(|at| at.map(|it| it.0.saturating_mul(1000)))
+        parameters::time(text.as_deref(), now).map(|at| at.map(|it| it.micros()))
     };
     let every = q.every.as_deref().map(|it| parameters::interval(Some(it))).transpose()?;
     match (micros(&q.as_of)?, micros(&q.since)?, micros(&q.until)?, every) {
         (None, None, None, None) => api.serve_latest_factors(read).await,
-        (Some(at_us), None, None, None) if at_us > now.0 * 1000 => {
+        (Some(at_us), None, None, None) if at_us > now.micros() => {
             Err(problem(400, "malformed_time", format!("as_of is in the future; it is now {now}")))
         }
         (Some(at_us), None, None, None) => {
-            read.selection.times = at_us..at_us + 1;
+            read.selection.times = at_us..at_us + Micros(1);
             api.serve_past_factors(read, None).await
         }
         (None, Some(since), Some(until), _) if since > until => {
             Err(problem(400, "malformed_time", "since is later than until"))
         }
         (None, Some(since), until, every) => {
-            read.selection.times = since..until.unwrap_or(u64::MAX).min(now.0 * 1000 + 1);
+            read.selection.times =
+                since..until.unwrap_or(Micros::MAX).min(now.micros() + Micros(1));
             api.serve_past_factors(read, every.or(Some(Interval::Hour))).await
         }
         _ => {

@@ -7,6 +7,7 @@ use cryptorun_archive::export::{ExportFormat, Numbers};
 use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::import::source::VenueName;
 use cryptorun_archive::interval::Interval;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::settings::parse_past_time;
@@ -35,9 +36,10 @@ pub struct RowsQuery {
 impl RowsQuery {
     pub(super) fn selection(&self, hot: &HotTier, now: WallTime) -> ApiResult<Selection> {
         let micros = |text: &Option<String>| {
-            Ok::<_, ErrorResponse>(time(text.as_deref(), now)?.map(|at| at.0.saturating_mul(1000)))
+            Ok::<_, ErrorResponse>(time(text.as_deref(), now)?.map(|at| at.micros()))
         };
-        let times = micros(&self.since)?.unwrap_or(0)..micros(&self.until)?.unwrap_or(u64::MAX);
+        let times = micros(&self.since)?.unwrap_or(Micros::ZERO)
+            ..micros(&self.until)?.unwrap_or(Micros::MAX);
         if times.start > times.end {
             return Err(problem(400, "malformed_time", "since is later than until"));
         }

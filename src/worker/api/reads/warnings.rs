@@ -9,7 +9,7 @@ use cryptorun_archive::breaks::PriceBreak;
 use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::DataOrigin;
-use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::market_time::Micros;
 
 /// A venue's oldest candles vanish while they are fetched, so a history may lack this many without a warning.
 const MISSING_INTERVALS_MAX: u64 = 2;
@@ -54,9 +54,8 @@ pub(super) fn before_universe(
     let of_rule = reader.sources(selection).filter_map(|it| members.recorded_since(it.venue)).max();
     // A list of names is known from its first live trade on.
     let first_trades = sources.current.iter().filter_map(|it| hot.ledger().first_time_us(it));
-    let since =
-        of_rule.unwrap_or_else(|| WallTime(first_trades.min().unwrap_or(reader.now_us()) / 1000));
-    (selection.times.start / 1000 < since.0).then(|| {
+    let since = of_rule.unwrap_or_else(|| first_trades.min().unwrap_or(reader.now_us()).wall());
+    (selection.times.start.wall() < since).then(|| {
         format!(
             "the universe is recorded only from {since} on; earlier rows are of pairs that were chosen later, so \
              a backtest on them has survivorship bias"
@@ -74,13 +73,12 @@ pub(super) fn before_history(
     let first_us = reader.sources(selection).filter_map(first_time).min()?;
     let missing_us = first_us.saturating_sub(selection.times.start);
     // A range from the first moment asks for all that is stored.
-    (selection.times.start > 0 && missing_us > MISSING_INTERVALS_MAX * interval.micros()).then(
-        || {
-            let [first, since] = [first_us, selection.times.start].map(|it| WallTime(it / 1000));
+    (selection.times.start > Micros::ZERO && missing_us > MISSING_INTERVALS_MAX * interval.micros())
+        .then(|| {
+            let [first, since] = [first_us, selection.times.start].map(|it| it.wall());
             format!(
                 "the stored {interval} candles begin at {first}; for earlier ones, run: \
              cryptorun cold fetch --since {since} --interval {interval}"
             )
-        },
-    )
+        })
 }

@@ -5,6 +5,7 @@ use crate::storage::fenced_log::record::{decode_header, position_after};
 use crate::storage::fenced_log::sqlite::{self, Snapshot};
 use cryptorun_archive::delta::version::DataFile;
 use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::time::WallTime;
 use rusqlite::{Connection, OptionalExtension, params};
@@ -45,7 +46,7 @@ impl ScopeExtent {
             )?,
             _ => candle_range(&store.db)?,
         };
-        let time = |us: Option<i64>| us.map(|us| WallTime(us.cast_unsigned() / 1000).min(now));
+        let time = |us: Option<i64>| us.map(|us| Micros(us.cast_unsigned()).wall().min(now));
         Ok(Self { position: sqlite::position(&store.db)?, from: time(from), to: time(to) })
     }
 

@@ -8,6 +8,7 @@ use crate::tiers::warm::batch::tests::{batch, row};
 use crate::tiers::warm::store::CandleStore;
 use cryptorun_archive::delta::version::{DataFile, Version};
 use cryptorun_core::model::config::ClusterId;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
@@ -58,8 +59,8 @@ impl Host {
     /// Commits a table file with trades of this second, and returns its path.
     fn add_table_file(&self, bytes: &[u8], second: u64) -> String {
         let file = DataFile {
-            first_us: second * 1_000_000,
-            last_us: second * 1_000_000,
+            first_us: Micros(second * 1_000_000),
+            last_us: Micros(second * 1_000_000),
             ..data_file(bytes)
         };
         let (name, mut store) = (format!("cold-global/trades/{}", file.path()), self.versions());

@@ -11,12 +11,11 @@ use cryptorun_archive::factors::{LastBreaks, to_f64};
 use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::series::IntervalCandle;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::is_large_step;
-use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-const HOUR_US: u64 = 3_600_000_000;
 /// Roughly the most hourly candles that a listing holds in memory.
 const LISTED_HOURS_MAX: u64 = 200_000;
 /// The most sources whose minutes are read together.
@@ -26,9 +25,9 @@ pub struct BreakFinder<'a> {
     reader: &'a CandleReader,
     members: &'a Memberships<'a>,
     /// The minutes around each suspicious hour, by source and by the hour's start.
-    minutes: BTreeMap<(String, u64), Vec<IntervalCandle>>,
+    minutes: BTreeMap<(String, Micros), Vec<IntervalCandle>>,
     /// The sources that will need the minutes from one time to another, by name.
-    expected: BTreeMap<(u64, u64), BTreeMap<String, SourceView<'a>>>,
+    expected: BTreeMap<(Micros, Micros), BTreeMap<String, SourceView<'a>>>,
 }
 
 impl<'a> BreakFinder<'a> {
@@ -59,7 +58,7 @@ impl<'a> BreakFinder<'a> {
         source: SourceView<'_>,
         closed: &[IntervalCandle],
         latest: Option<&IntervalCandle>,
-        as_of_us: u64,
+        as_of_us: Micros,
     ) -> Result<LastBreaks, QueryError> {
         let mut found = self.find(source, closed)?;
         if let Some(latest) =
@@ -76,17 +75,21 @@ impl<'a> BreakFinder<'a> {
         let confirmed = decisions.iter().filter(|(it, _)| it.verdict == BreakVerdict::Confirmed);
         let end_of = |(decision, _): &(BreakDecision, String)| {
             let own = found.iter().filter(|it| decision.is_about(it.times_us.start));
-            let stated_us = decision.time.0.saturating_mul(1000) + Interval::Minute.micros();
+            let stated_us = decision.time.micros() + Micros::MINUTE;
             own.map(|it| it.times_us.end).max().unwrap_or(stated_us)
         };
         Ok(LastBreaks {
-            confirmed_us: confirmed.map(end_of).filter(|it| *it <= as_of_us).max().unwrap_or(0),
+            confirmed_us: confirmed
+                .map(end_of)
+                .filter(|it| *it <= as_of_us)
+                .max()
+                .unwrap_or(Micros::ZERO),
             undecided_us: found
                 .iter()
                 .filter(is_undecided)
                 .map(|it| it.times_us.end)
                 .max()
-                .unwrap_or(0),
+                .unwrap_or(Micros::ZERO),
         })
     }
 
@@ -94,10 +97,11 @@ impl<'a> BreakFinder<'a> {
     pub fn list(&mut self, selection: &Selection) -> Result<Vec<PriceBreak>, QueryError> {
         let (reader, mut all) = (self.reader, Vec::new());
         let sources: Vec<_> = reader.sources(selection).collect();
-        let first_us = reader.first_times(selection).into_values().min().unwrap_or(u64::MAX);
-        let end_us = Interval::Day.ceil(selection.times.end.min(reader.now_us() + 1));
+        let first_us = reader.first_times(selection).into_values().min().unwrap_or(Micros::MAX);
+        let end_us = Interval::Day.ceil(selection.times.end.min(reader.now_us() + Micros(1)));
         let times = Interval::Day.floor(selection.times.start.max(first_us).min(end_us))..end_us;
-        let batch_size = (LISTED_HOURS_MAX / ((times.end - times.start) / HOUR_US).max(1)).max(1);
+        let batch_size =
+            (LISTED_HOURS_MAX / ((times.end - times.start) / Micros::HOUR).max(1)).max(1);
         for batch in sources.chunks(usize::try_from(batch_size).unwrap_or(1)) {
             let selection = selection_of(batch.iter().copied(), times.clone());
             let hours = reader.read(Interval::Hour, &selection)?;
@@ -108,7 +112,7 @@ impl<'a> BreakFinder<'a> {
                 self.minutes.clear();
             }
         }
-        all.retain(|it| it.time.0.saturating_mul(1000) >= selection.times.start);
+        all.retain(|it| it.time.micros() >= selection.times.start);
         Ok(all)
     }
 
@@ -116,7 +120,7 @@ impl<'a> BreakFinder<'a> {
     fn find_in_days(
         &mut self,
         source: SourceView<'_>,
-        times: &Range<u64>,
+        times: &Range<Micros>,
     ) -> Result<Vec<FoundBreak>, QueryError> {
         let Some(cover) = source.timeline.external() else { return Ok(Vec::new()) };
         let mut found = Vec::new();
@@ -162,7 +166,7 @@ impl<'a> BreakFinder<'a> {
         &mut self,
         source: SourceView<'_>,
         previous: Option<&IntervalCandle>,
-        hour_us: u64,
+        hour_us: Micros,
     ) -> Result<Vec<FoundBreak>, QueryError> {
         let key = (source.name(), hour_us);
         if !self.minutes.contains_key(&key) {
@@ -225,8 +229,11 @@ fn may_step_to(closed: &[IntervalCandle], latest: &IntervalCandle) -> bool {
 }
 
 /// Returns the start and end of the minutes that show a break in an hour.
-fn times_around(previous: Option<&IntervalCandle>, hour_us: u64) -> (u64, u64) {
-    (previous.map_or(hour_us, |it| it.candle.open_us).saturating_sub(HOUR_US), hour_us + HOUR_US)
+fn times_around(previous: Option<&IntervalCandle>, hour_us: Micros) -> (Micros, Micros) {
+    (
+        previous.map_or(hour_us, |it| it.candle.open_us).saturating_sub(Micros::HOUR),
+        hour_us + Micros::HOUR,
+    )
 }
 
 pub(in crate::query) fn decisions_of<'a>(
@@ -246,12 +253,12 @@ fn describe(
     found: &[FoundBreak],
     decisions: &[(BreakDecision, String)],
 ) -> Vec<PriceBreak> {
-    let row = |at_us: u64, found: Option<&FoundBreak>| {
+    let row = |at_us: Micros, found: Option<&FoundBreak>| {
         let decision = decisions.iter().find(|(it, _)| it.is_about(at_us));
         PriceBreak {
             venue: source.venue.to_owned(),
             symbol: source.symbol.to_string(),
-            time: WallTime(at_us / 1000),
+            time: at_us.wall(),
             cause: found.map(|it| it.cause),
             price_before: found.map(|it| to_f64(it.prices[0])),
             price_after: found.map(|it| to_f64(it.prices[1])),
@@ -261,7 +268,7 @@ fn describe(
     };
     let declared =
         decisions.iter().filter(|(it, _)| !found.iter().any(|own| it.is_about(own.times_us.start)));
-    let declared = declared.map(|(it, _)| row(it.time.0.saturating_mul(1000), None));
+    let declared = declared.map(|(it, _)| row(it.time.micros(), None));
     let mut rows: Vec<_> =
         found.iter().map(|it| row(it.times_us.start, Some(it))).chain(declared).collect();
     rows.sort_by_key(|it| it.time);

@@ -8,21 +8,20 @@ use cryptorun_archive::factors::{self, FactorInput, NearbyCandles, WINDOW_HOURS}
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::FactorRow;
 use cryptorun_archive::series::IntervalCandle;
-use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::market_time::Micros;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-const HOUR_US: u64 = 3_600_000_000;
 /// The time before `as_of`'s hour whose hourly candles the factors use.
-pub const WINDOW_US: u64 = WINDOW_HOURS * HOUR_US;
+pub const WINDOW_US: Micros = Micros::hours(WINDOW_HOURS);
 /// For a pair that rarely trades, how far before that window to search for the last price.
-pub const PRICE_LOOKBACK_US: u64 = 30 * 24 * HOUR_US;
+pub const PRICE_LOOKBACK_US: Micros = Micros::days(30);
 
 #[derive(Clone, Copy)]
 pub struct FactorRequest<'a> {
     pub source: SourceView<'a>,
-    pub as_of_us: u64,
+    pub as_of_us: Micros,
 }
 
 /// The finest candles around one time, or where to find them.
@@ -30,18 +29,18 @@ enum Lookup {
     /// The last minute before that time in its hour, from the warm tier.
     Warm(Box<Option<IntervalCandle>>),
     /// The candles of this interval in the window that contains this time.
-    Read(Interval, u64),
+    Read(Interval, Micros),
     /// For an hour in which short candles begin: these if they have a price before the time, and else longer ones.
-    Either { short: Interval, long: Interval, hour_us: u64, at_us: u64 },
+    Either { short: Interval, long: Interval, hour_us: Micros, at_us: Micros },
 }
 
 /// The windows of fine candles that a batch needs, and then their content.
 #[derive(Default)]
 struct FineCandles<'a> {
     /// By interval and by the start and end of a window.
-    wanted: BTreeMap<(Interval, u64, u64), Vec<SourceView<'a>>>,
+    wanted: BTreeMap<(Interval, Micros, Micros), Vec<SourceView<'a>>>,
     /// By interval and by the start of a run of adjacent windows.
-    found: BTreeMap<(Interval, u64), Vec<IntervalCandle>>,
+    found: BTreeMap<(Interval, Micros), Vec<IntervalCandle>>,
 }
 
 /// Computes one row for each request, or `None` if its source had no price then. Memory grows with the number of
@@ -72,11 +71,11 @@ pub fn compute_from_hours<'h>(
     requests: &[FactorRequest<'_>],
     hours: &dyn Fn(SourceView<'_>) -> Cow<'h, [IntervalCandle]>,
 ) -> Result<Vec<Option<FactorRow>>, QueryError> {
-    let first_us = requests.iter().map(|it| it.as_of_us).min().unwrap_or(0);
+    let first_us = requests.iter().map(|it| it.as_of_us).min().unwrap_or(Micros::ZERO);
     let start = Interval::Hour.floor(first_us).saturating_sub(WINDOW_US);
     let lacks_price = |it: &&FactorRequest<'_>| {
-        let oldest_us =
-            Interval::Hour.floor(factors::reference_times(it.as_of_us).min().unwrap_or(0));
+        let oldest_us = Interval::Hour
+            .floor(factors::reference_times(it.as_of_us).min().unwrap_or(Micros::ZERO));
         hours(it.source).first().is_none_or(|it| it.candle.open_us >= oldest_us)
     };
     let lacking = requests.iter().filter(lacks_price).map(|it| it.source);
@@ -99,7 +98,7 @@ pub fn compute_from_hours<'h>(
         let last_hour =
             last_hour.filter(|_| !matches!(&references[0], Lookup::Warm(it) if it.is_some()));
         let last_hour = last_hour
-            .map(|it| fine.request(reader, request.source, it..it + HOUR_US))
+            .map(|it| fine.request(reader, request.source, it..it + Micros::HOUR))
             .transpose()?;
         lookups.push((references, last_hour));
     }
@@ -120,7 +119,7 @@ pub fn compute_from_hours<'h>(
     // A complete candle does not vouch for earlier ones that have expired or cannot be read.
     let tables = reader.history.as_ref().filter(|it| !it.is_hidden);
     let linked_from_us =
-        tables.and_then(|it| Some(it.first_us?.max(it.kept_from_us()))).unwrap_or(u64::MAX);
+        tables.and_then(|it| Some(it.first_us?.max(it.kept_from_us()))).unwrap_or(Micros::MAX);
     let mut row = |(request, (references, last_hour)): (
         &FactorRequest<'_>,
         &(Vec<Lookup>, Option<Lookup>),
@@ -132,7 +131,8 @@ pub fn compute_from_hours<'h>(
         let NearbyCandles { interval, candles } = nearby[0];
         let ended = &candles
             [..candles.partition_point(|it| it.candle.open_us + interval.micros() <= as_of_us)];
-        let oldest_us = Interval::Hour.floor(factors::reference_times(as_of_us).min().unwrap_or(0));
+        let oldest_us =
+            Interval::Hour.floor(factors::reference_times(as_of_us).min().unwrap_or(Micros::ZERO));
         let breaks = match earlier_candle
             .filter(|_| hours.first().is_none_or(|it| it.candle.open_us >= oldest_us))
         {
@@ -143,7 +143,7 @@ pub fn compute_from_hours<'h>(
             }
             None => finder.last_breaks(source, hours, ended.last(), as_of_us)?,
         };
-        let gap_verdict = &|interval, times: Range<u64>, is_linked| {
+        let gap_verdict = &|interval, times: Range<Micros>, is_linked| {
             let is_linked = is_linked && times.start >= linked_from_us;
             source.timeline.verdict_at(interval, times, is_linked)
         };
@@ -151,10 +151,9 @@ pub fn compute_from_hours<'h>(
         let Some(mut row) = factors::compute(&input) else { return Ok(None) };
         if let Some((lookup, hour)) = last_hour.as_ref().zip(hours.last().or(earlier_candle)) {
             let candles = fine.get(source, lookup).candles;
-            let in_hour = &candles
-                [..candles.partition_point(|it| it.candle.open_us < hour.candle.open_us + HOUR_US)];
-            row.last_trade =
-                row.last_trade.max(in_hour.last().map(|it| WallTime(it.candle.open_us / 1000)));
+            let in_hour = &candles[..candles
+                .partition_point(|it| it.candle.open_us < hour.candle.open_us + Micros::HOUR)];
+            row.last_trade = row.last_trade.max(in_hour.last().map(|it| it.candle.open_us.wall()));
         }
         Ok(Some(row))
     };
@@ -176,11 +175,11 @@ fn window_of<'a>(
 }
 
 /// Returns the shortest interval whose candles show the source's price before `at_us`.
-pub fn resolution(reader: &CandleReader, source: SourceView<'_>, at_us: u64) -> Interval {
+pub fn resolution(reader: &CandleReader, source: SourceView<'_>, at_us: Micros) -> Interval {
     let Some(cover) = source.timeline.external() else { return Interval::Minute };
-    let last_minute = at_us.saturating_sub(Interval::Minute.micros())..at_us;
+    let last_minute = at_us.saturating_sub(Micros::MINUTE)..at_us;
     let has_trades = !source.timeline.verdict(last_minute.clone(), false).voids_values()
-        || reader.has_imported_trades(source, &(at_us.saturating_sub(HOUR_US)..at_us))
+        || reader.has_imported_trades(source, &(at_us.saturating_sub(Micros::HOUR)..at_us))
             && !source.timeline.import_doubt(&last_minute).is_some_and(|it| it.voids_values());
     cover.finest_before(at_us).filter(|_| !has_trades).unwrap_or(Interval::Minute)
 }
@@ -191,7 +190,7 @@ impl<'a> FineCandles<'a> {
         &mut self,
         reader: &CandleReader,
         source: SourceView<'a>,
-        times: Range<u64>,
+        times: Range<Micros>,
     ) -> Result<Lookup, QueryError> {
         let interval = resolution(reader, source, times.end);
         if interval > Interval::Hour {
@@ -207,7 +206,7 @@ impl<'a> FineCandles<'a> {
         {
             return Ok(Lookup::Warm(Box::new(last)));
         }
-        let hour = times.start..times.start + HOUR_US;
+        let hour = times.start..times.start + Micros::HOUR;
         self.want(source, interval, hour.clone());
         let reaches_hour = |it: &Interval| {
             let before = times.start..it.floor(times.end);
@@ -225,7 +224,7 @@ impl<'a> FineCandles<'a> {
         Ok(Lookup::Either { short: interval, long, hour_us: times.start, at_us: times.end })
     }
 
-    fn want(&mut self, source: SourceView<'a>, interval: Interval, window: Range<u64>) {
+    fn want(&mut self, source: SourceView<'a>, interval: Interval, window: Range<Micros>) {
         self.wanted.entry((interval, window.start, window.end)).or_default().push(source);
     }
 
@@ -267,9 +266,9 @@ impl<'a> FineCandles<'a> {
         &self,
         source: SourceView<'_>,
         interval: Interval,
-        at_us: u64,
+        at_us: Micros,
     ) -> NearbyCandles<'_> {
-        let run = self.found.range((interval, 0)..=(interval, at_us)).next_back();
+        let run = self.found.range((interval, Micros::ZERO)..=(interval, at_us)).next_back();
         let candles = run.map_or(&[][..], |(_, rows)| source.rows_in(rows, |it| &it.candle));
         NearbyCandles { interval, candles }
     }

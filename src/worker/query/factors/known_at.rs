@@ -7,7 +7,7 @@ use crate::storage::fenced_log::proofs::Proofs;
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::closed::first_unclosed_minute;
 use crate::tiers::warm::store::CandleStore;
-use cryptorun_archive::interval::Interval;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
 
 /// How many records after a minute's end are searched for the one that closes it.
@@ -16,7 +16,7 @@ const RECORDS_MAX: usize = 128;
 /// Keeps the records after one time, because all sources ask for the same times in ascending order.
 #[derive(Default)]
 pub(super) struct ClosingTimes {
-    at_us: u64,
+    at_us: Micros,
     first_seq: Option<u64>,
     records: Vec<(WallTime, Proofs)>,
 }
@@ -27,7 +27,7 @@ impl ClosingTimes {
         &mut self,
         reader: &CandleReader,
         source: SourceView<'_>,
-        end_us: u64,
+        end_us: Micros,
     ) -> Result<Option<WallTime>, QueryError> {
         let live = source.live.filter(|_| end_us >= source.timeline.live_from_us());
         let Some((warm, live)) = reader.warm.as_ref().zip(live) else { return Ok(None) };
@@ -38,7 +38,7 @@ impl ClosingTimes {
         &mut self,
         store: &CandleStore,
         source: &Source,
-        end_us: u64,
+        end_us: Micros,
     ) -> Result<Option<WallTime>, StoreError> {
         if self.at_us != end_us {
             let from_seq = self.first_seq.filter(|_| self.at_us < end_us).unwrap_or(0);
@@ -52,7 +52,7 @@ impl ClosingTimes {
             }
             let Some((at, proofs)) = self.records.get(index) else { break };
             let Some(proof) = proofs.get(source) else { break };
-            if first_unclosed_minute(proof.watermark) * Interval::Minute.micros() >= end_us {
+            if first_unclosed_minute(proof.watermark).start() >= end_us {
                 return Ok(Some(*at));
             }
         }

@@ -5,6 +5,7 @@ use crate::query::candles::SourceView;
 use crate::tiers::sources::SourceSet;
 use cryptorun_archive::breaks::{BreakCause, Interruption};
 use cryptorun_core::model::universe::{MEMBERS_MAX, SPANS_MAX, UniverseExit, UniverseSpan};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::UnprovenReason;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::{Millis, WallTime};
@@ -50,7 +51,7 @@ impl<'a> Memberships<'a> {
         &self,
         source: SourceView<'_>,
         time: WallTime,
-        data_us: u64,
+        data_us: Micros,
     ) -> Standing {
         let (status, spans) = (self.status_at(source, time, data_us), self.spans_of(source));
         let is_named = source.live.is_some_and(|it| self.sources.is_named(&it.source));
@@ -61,18 +62,18 @@ impl<'a> Memberships<'a> {
         let is_recorded = self.recorded_since(source.venue).is_some_and(|since| since <= time);
         // A new pair's first trades reach back before its addition. A named one may also have been a member before.
         let added = source.live.and_then(|it| self.sources.changes.added.get(&it.source));
-        let is_early = !has_left && data_us != u64::MAX && added.is_some_and(|it| time < *it);
+        let is_early = !has_left && data_us != Micros::MAX && added.is_some_and(|it| time < *it);
         let in_universe = match status {
             _ if spans.iter().any(|it| it.contains(time)) => Some(true),
             TRADING | HALTED if is_early => (!is_named && is_recorded).then_some(false),
             TRADING | HALTED => Some(!has_left),
             // A span that is not recorded ends only with the first trade after the pair's return.
             UNFOLLOWED
-                if is_named && data_us != u64::MAX && added.is_some_and(|it| *it <= time) =>
+                if is_named && data_us != Micros::MAX && added.is_some_and(|it| *it <= time) =>
             {
                 Some(true)
             }
-            IMPORTED if data_us != u64::MAX && (is_named || !is_recorded) => None,
+            IMPORTED if data_us != Micros::MAX && (is_named || !is_recorded) => None,
             _ => Some(false),
         };
         Standing { status, in_universe }
@@ -84,10 +85,10 @@ impl<'a> Memberships<'a> {
         let delisting = |span: &&UniverseSpan| {
             let until = span.until.filter(|_| span.ended_by == Some(UniverseExit::Delisted))?;
             let returned = spans.iter().map(|it| it.since).filter(|it| *it >= until).min();
-            let end_us = returned.map_or(u64::MAX, |it| it.0 * 1000 + 1);
+            let end_us = returned.map_or(Micros::MAX, |it| it.micros() + Micros(1));
             Some(Interruption {
                 cause: BreakCause::Delisting,
-                times_us: (until - DELISTING_DELAY).0 * 1000..end_us,
+                times_us: (until - DELISTING_DELAY).micros()..end_us,
             })
         };
         spans.iter().filter_map(delisting).collect()
@@ -97,14 +98,15 @@ impl<'a> Memberships<'a> {
         self.spans.get(&(source.venue, source.symbol)).map_or(&[], Vec::as_slice)
     }
 
-    fn status_at(&self, source: SourceView<'_>, time: WallTime, data_us: u64) -> &'static str {
+    fn status_at(&self, source: SourceView<'_>, time: WallTime, data_us: Micros) -> &'static str {
         let spans = self.spans_of(source);
         let last = spans.iter().filter(|it| it.since <= time).max_by_key(|it| it.since);
-        let (timeline, is_latest) = (source.timeline, data_us == u64::MAX);
+        let (timeline, is_latest) = (source.timeline, data_us == Micros::MAX);
         let is_recorded = match is_latest {
             true => timeline.proof.is_some(),
             false => {
-                let reason = timeline.verdict(data_us.saturating_sub(1)..data_us, false).doubt();
+                let reason =
+                    timeline.verdict(data_us.saturating_sub(Micros(1))..data_us, false).doubt();
                 data_us >= timeline.live_from_us() && reason != Some(UnprovenReason::NotRecorded)
                     || reason == Some(UnprovenReason::Expired)
             }

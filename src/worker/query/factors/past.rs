@@ -15,6 +15,7 @@ use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::FactorRow;
 use cryptorun_archive::tables::candles::CandleOrigin;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::{Quality, UnprovenReason};
 use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
@@ -24,7 +25,7 @@ use std::sync::Arc;
 const CHUNK_ROWS: u64 = 20_000;
 const CHUNK_MINUTES: u64 = 200_000;
 /// The longest time between a chunk's first and last row, which bounds its hourly candles.
-const CHUNK_SPAN_US: u64 = 7 * 24 * 3_600_000_000;
+const CHUNK_SPAN_US: Micros = Micros::days(7);
 
 /// A time and its rows.
 pub type RowsAt = (WallTime, Vec<FactorRow>);
@@ -38,7 +39,7 @@ pub struct PastFactors {
     selection: Selection,
     every: Interval,
     /// How far before a requested time a source's data may end.
-    tolerance_us: u64,
+    tolerance_us: Micros,
     revisions: Revisions,
     closing_times: ClosingTimes,
 }
@@ -60,11 +61,11 @@ impl PastFactors {
         selection: &Selection,
         every: Option<Interval>,
     ) -> Result<Self, QueryError> {
-        let first_us = reader.first_times(selection).into_values().min().unwrap_or(u64::MAX);
-        let (times, end) = (&selection.times, selection.times.end.min(reader.now_us() + 1));
+        let first_us = reader.first_times(selection).into_values().min().unwrap_or(Micros::MAX);
+        let (times, end) = (&selection.times, selection.times.end.min(reader.now_us() + Micros(1)));
         let times = match every {
             Some(every) => every.ceil(times.start.max(first_us))..end,
-            None => Interval::Minute.floor(times.start)..end.min(times.start + 1),
+            None => Interval::Minute.floor(times.start)..end.min(times.start + Micros(1)),
         };
         let selection = selection.during(times);
         let revisions = Revisions::read(&reader, &selection)?;
@@ -97,14 +98,14 @@ impl PastFactors {
                 }
             }
         }
-        let sampled = self
-            .selection
-            .during(requests.iter().map(|it| it.as_of_us).fold(*first, u64::min)..last + 1);
+        let sampled = self.selection.during(
+            requests.iter().map(|it| it.as_of_us).fold(*first, Micros::min)..last + Micros(1),
+        );
         let stored = self.reader.history.as_ref().map(|it| it.liquidity(&sampled)).transpose()?;
         let stored: BTreeMap<_, _> =
             stored.iter().flatten().map(|(name, it)| ((name.as_str(), it.at_us), it)).collect();
         let members = Memberships::new(&self.members);
-        let mut chunk: Vec<_> = times.iter().map(|it| (WallTime(it / 1000), Vec::new())).collect();
+        let mut chunk: Vec<_> = times.iter().map(|it| (it.wall(), Vec::new())).collect();
         let rows = inputs::compute(&self.reader, &members, &requests)?;
         for ((FactorRequest { source, as_of_us }, index), row) in
             requests.into_iter().zip(indexes).zip(rows)
@@ -127,24 +128,26 @@ impl PastFactors {
         Ok(Some(chunk))
     }
 
-    fn next_times(&mut self) -> Vec<u64> {
+    fn next_times(&mut self) -> Vec<Micros> {
         let sources = self.reader.sources(&self.selection).count().max(1) as u64;
         // Each time needs the minutes of up to an hour. Unless it is a full hour, each of its returns does too.
         let minutes = if self.every < Interval::Hour { 6 * self.every.minutes() } else { 60 };
         let count = (CHUNK_ROWS / sources)
             .min(CHUNK_MINUTES / sources / minutes)
             .min(CHUNK_SPAN_US / self.every.micros());
-        let step = usize::try_from(self.every.micros()).unwrap_or(usize::MAX);
+
         let count = usize::try_from(count.max(1)).unwrap_or(1);
-        let times: Vec<u64> = self.selection.times.clone().step_by(step).take(count).collect();
-        self.selection.times.start = times.last().map_or(u64::MAX, |it| it + self.every.micros());
+        let times: Vec<Micros> =
+            Micros::steps(self.selection.times.clone(), self.every.micros()).take(count).collect();
+        self.selection.times.start =
+            times.last().map_or(Micros::MAX, |it| it + self.every.micros());
         times
     }
 
     /// Returns the last time up to `at_us` at which the source's price is known.
-    fn as_of(&self, source: SourceView<'_>, at_us: u64) -> u64 {
+    fn as_of(&self, source: SourceView<'_>, at_us: Micros) -> Micros {
         let covered_to_us =
-            source.timeline.external().and_then(|it| it.extent()).map_or(0, |it| it.end);
+            source.timeline.external().and_then(|it| it.extent()).map_or(Micros::ZERO, |it| it.end);
         let is_live = at_us > source.timeline.live_from_us();
         let at_us = match is_live {
             true => source
@@ -184,7 +187,7 @@ impl Revisions {
         name: &str,
         row: &FactorRow,
     ) -> bool {
-        let as_of_us = row.as_of.0 * 1000;
+        let as_of_us = row.as_of.micros();
         let window = window_start(as_of_us)..as_of_us;
         let uses_imports = window.start < source.timeline.live_from_us()
             || row.origin != CandleOrigin::Trades
@@ -204,7 +207,7 @@ impl Revisions {
     }
 }
 
-fn window_start(as_of_us: u64) -> u64 {
+fn window_start(as_of_us: Micros) -> Micros {
     Interval::Hour.floor(as_of_us).saturating_sub(WINDOW_US)
 }
 

@@ -6,8 +6,10 @@
 //! Invariant: a window has the candles that [`CandleReader::read`] would return for its `current` hours.
 
 use super::inputs::{FactorRequest, WINDOW_US};
-use crate::ingest::ids::IdSet;
-use crate::ingest::model::{IdRange, Source};
+use crate::ingest::ids::MinuteSet;
+use crate::ingest::model::Source;
+use crate::ingest::range_set::RangeSet;
+use crate::ingest::range_set::Span;
 use crate::query::QueryError;
 use crate::query::candles::{CandleReader, LiveSource, SourceView, selection_of};
 use crate::tiers::quality::{times_between, times_of};
@@ -16,12 +18,12 @@ use cryptorun_archive::delta::version::DataFile;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::series::IntervalCandle;
 use cryptorun_archive::tables::candles::{CandleOrigin, TableCandle};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::quality::DataVerdict;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-const HOUR_US: u64 = 3_600_000_000;
 /// One read covers at most a day, which bounds its memory. The tables' files end with days too.
 const HOURS_PER_READ: u64 = 24;
 
@@ -31,22 +33,22 @@ pub struct HourlyWindows {
     /// The inputs that all sources share, as of the last update.
     warm: Option<StoreRevision>,
     files: BTreeMap<Hash, DataFile>,
-    kept_from_us: u64,
+    kept_from_us: Micros,
     /// The hours that were read so far, summed over the sources.
     pub hours_read: u64,
 }
 
 struct Window {
     live: LiveSource,
-    imported_minutes: Option<IdSet>,
+    imported_minutes: Option<MinuteSet>,
     /// The hours since 1970 that need not be read again.
-    current: IdSet,
+    current: RangeSet<u64>,
     candles: Vec<KeptCandle>,
 }
 
 /// The part of an hourly candle that factors and price breaks use. It takes less than half the memory.
 struct KeptCandle {
-    open_us: u64,
+    open_us: Micros,
     prices: [i128; 4],
     volume: i128,
     /// Zero unless `has_quote_volume`. An `Option` would take 16 more bytes.
@@ -66,7 +68,7 @@ impl HourlyWindows {
         requests: &[FactorRequest<'_>],
     ) -> Result<(), QueryError> {
         self.forget_changed_hours(reader, requests)?;
-        let mut reads = BTreeMap::<u64, (IdRange, Vec<&FactorRequest<'_>>)>::new();
+        let mut reads = BTreeMap::<u64, (Span<u64>, Vec<&FactorRequest<'_>>)>::new();
         for request in requests {
             let Some(window) = self.window_of(request.source) else { continue };
             for missing in window.current.missing_in(hours_of(&window_times(request))) {
@@ -74,14 +76,14 @@ impl HourlyWindows {
                     let first = missing.first.max(day * HOURS_PER_READ);
                     let last = missing.last.min((day + 1) * HOURS_PER_READ - 1);
                     let (hours, of_day) =
-                        reads.entry(day).or_insert((IdRange { first, last }, Vec::new()));
-                    *hours = IdRange { first: hours.first.min(first), last: hours.last.max(last) };
+                        reads.entry(day).or_insert((Span { first, last }, Vec::new()));
+                    *hours = Span { first: hours.first.min(first), last: hours.last.max(last) };
                     of_day.push(request);
                 }
             }
         }
         for (hours, of_day) in reads.into_values() {
-            let times = hours.first * HOUR_US..(hours.last + 1) * HOUR_US;
+            let times = hours.first * Micros::HOUR..(hours.last + 1) * Micros::HOUR;
             let rows = reader.read(
                 Interval::Hour,
                 &selection_of(of_day.iter().map(|it| it.source), times.clone()),
@@ -136,7 +138,7 @@ impl HourlyWindows {
             None => None,
         };
         let history = reader.history.as_ref();
-        let from_us = requests.iter().map(|it| window_times(it).start).min().unwrap_or(u64::MAX);
+        let from_us = requests.iter().map(|it| window_times(it).start).min().unwrap_or(Micros::MAX);
         let changed_files = self.take_changed_files(reader, from_us)?;
         let kept_from_us = history.map_or(reader.expired_before_us, |it| it.kept_from_us());
         let expired =
@@ -153,7 +155,7 @@ impl HourlyWindows {
             if let Some((earlier, minutes)) = earlier.zip(changed_minutes.as_ref()) {
                 (current, candles) = (earlier.current, earlier.candles);
                 let in_warm =
-                    minutes.get(&live.source).into_iter().flat_map(IdSet::ranges).map(times_of);
+                    minutes.get(&live.source).into_iter().flat_map(MinuteSet::ranges).map(times_of);
                 let symbol = source.symbol.as_str();
                 let may_have_source = |it: &&DataFile| {
                     it.symbols
@@ -163,13 +165,13 @@ impl HourlyWindows {
                 let in_tables = changed_files
                     .iter()
                     .filter(may_have_source)
-                    .map(|it| it.first_us..it.last_us.saturating_add(1));
+                    .map(|it| it.first_us..it.last_us.saturating_add(Micros(1)));
                 for times in in_warm
                     .chain(in_tables)
                     .chain(expired.clone())
                     .chain(live.changes_since(&earlier.live))
                 {
-                    IdSet::remove_range(&mut current, hours_of(&times));
+                    RangeSet::remove_range(&mut current, hours_of(&times));
                 }
             }
             self.windows.insert(
@@ -184,10 +186,10 @@ impl HourlyWindows {
     fn take_changed_files(
         &mut self,
         reader: &CandleReader,
-        from_us: u64,
+        from_us: Micros,
     ) -> Result<Vec<DataFile>, QueryError> {
         let files =
-            reader.history.as_ref().map(|it| it.candle_files(from_us..u64::MAX)).transpose()?;
+            reader.history.as_ref().map(|it| it.candle_files(from_us..Micros::MAX)).transpose()?;
         let files = files.into_iter().flatten().map(|it| (it.hash, it)).collect();
         let mut earlier = std::mem::replace(&mut self.files, files);
         let added = Vec::from_iter(
@@ -233,13 +235,13 @@ impl KeptCandle {
     }
 }
 
-fn window_times(request: &FactorRequest<'_>) -> Range<u64> {
+fn window_times(request: &FactorRequest<'_>) -> Range<Micros> {
     let end = Interval::Hour.floor(request.as_of_us);
     end.saturating_sub(WINDOW_US)..end
 }
 
 /// Returns the hours that `times` touch.
-fn hours_of(times: &Range<u64>) -> IdRange {
-    let last = times.end.saturating_sub(1) / HOUR_US;
-    IdRange { first: (times.start / HOUR_US).min(last), last }
+fn hours_of(times: &Range<Micros>) -> Span<u64> {
+    let last = times.end.saturating_sub(Micros(1)) / Micros::HOUR;
+    Span { first: (times.start / Micros::HOUR).min(last), last }
 }

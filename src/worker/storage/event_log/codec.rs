@@ -2,6 +2,7 @@
 //!
 //! The segment log stores a record's kind, and this module defines its body. Kind numbers are never reused.
 
+use cryptorun_core::types::market_time::Micros;
 use std::collections::BTreeMap;
 
 use cryptorun_platform::segments::LogOffset;
@@ -60,7 +61,7 @@ pub fn write_event(event: &FeedEvent, kind: u8, to: &mut Vec<u8>) {
         FeedEvent::Trade(trade, via) => {
             write_source(&trade.source, to);
             to.extend_from_slice(&trade.id.to_le_bytes());
-            to.extend_from_slice(&trade.at_us.to_le_bytes());
+            to.extend_from_slice(&trade.at_us.0.to_le_bytes());
             to.extend_from_slice(&trade.price.to_le_bytes());
             to.extend_from_slice(&trade.qty.to_le_bytes());
             to.extend_from_slice(&[trade.price_scale, trade.qty_scale]);
@@ -74,7 +75,7 @@ pub fn write_event(event: &FeedEvent, kind: u8, to: &mut Vec<u8>) {
         }
         FeedEvent::Watermark { source, at_us } => {
             write_source(source, to);
-            to.extend_from_slice(&at_us.to_le_bytes());
+            to.extend_from_slice(&at_us.0.to_le_bytes());
         }
         FeedEvent::GapOpened { source, gap } | FeedEvent::GapClosed { source, gap } => {
             write_source(source, to);
@@ -113,7 +114,7 @@ pub fn read_event(
             let trade = Trade {
                 source: from.source()?,
                 id: from.u64()?,
-                at_us: from.u64()?,
+                at_us: Micros(from.u64()?),
                 price: from.u64()?.cast_signed(),
                 qty: from.u64()?.cast_signed(),
                 price_scale: from.u8()?,
@@ -127,7 +128,7 @@ pub fn read_event(
             let via = if kind == TRADE_VIA { from.via()? } else { Via::Log };
             FeedEvent::Trade(trade, via)
         }
-        WATERMARK => FeedEvent::Watermark { source: from.source()?, at_us: from.u64()? },
+        WATERMARK => FeedEvent::Watermark { source: from.source()?, at_us: Micros(from.u64()?) },
         GAP_OPENED => FeedEvent::GapOpened { source: from.source()?, gap: from.gap()? },
         GAP_CLOSED => FeedEvent::GapClosed { source: from.source()?, gap: from.gap()? },
         GAP_LOST => FeedEvent::GapLost { source: from.source()?, ids: from.ids()? },
@@ -147,11 +148,11 @@ pub fn write_summary(summary: &LogSummary, to: &mut Vec<u8>) {
     for (source, resume) in &summary.resume_points {
         write_source(source, to);
         to.extend_from_slice(&resume.last.id.to_le_bytes());
-        to.extend_from_slice(&resume.last.at_us.to_le_bytes());
+        to.extend_from_slice(&resume.last.at_us.0.to_le_bytes());
         write_count(resume.missing.len(), to);
         for missing in &resume.missing {
             write_ids(missing.ids, to);
-            to.extend_from_slice(&missing.since_us.to_le_bytes());
+            to.extend_from_slice(&missing.since_us.0.to_le_bytes());
         }
     }
 }
@@ -162,10 +163,10 @@ pub fn read_summary(body: &[u8]) -> Result<LogSummary, EventCodecError> {
     let mut resume_points = BTreeMap::new();
     for _ in 0..from.u32()? {
         let source = from.source()?;
-        let last = TradeIdAndTime { id: from.u64()?, at_us: from.u64()? };
+        let last = TradeIdAndTime { id: from.u64()?, at_us: Micros(from.u64()?) };
         let mut missing = Vec::new();
         for _ in 0..from.u32()? {
-            missing.push(MissingIds { ids: from.ids()?, since_us: from.u64()? });
+            missing.push(MissingIds { ids: from.ids()?, since_us: Micros(from.u64()?) });
         }
         resume_points.insert(source, ResumePoint { last, missing });
     }

@@ -3,6 +3,7 @@
 
 use crate::ingest::model::Source;
 use crate::ingest::sequence::{ResumePoint, TradeIdAndTime};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,7 +30,7 @@ impl SegmentStarts {
     }
 
     /// Returns the segment from which to read all trades from `at_us` onward, if an indexed segment is early enough.
-    pub fn start_segment_for_time(&self, at_us: u64) -> Option<u64> {
+    pub fn start_segment_for_time(&self, at_us: Micros) -> Option<u64> {
         let is_early = |starts: &BTreeMap<Source, TradeIdAndTime>| {
             starts.values().all(|newest| newest.at_us < at_us)
         };
@@ -48,8 +49,8 @@ impl SegmentStarts {
         keep: Duration,
         now: WallTime,
     ) -> u64 {
-        let keep_us = u64::try_from(keep.as_micros()).unwrap_or(u64::MAX);
-        let now_us = now.0.saturating_mul(1000);
+        let keep_us = Micros::from(keep);
+        let now_us = now.micros();
         let is_old = |segment: u64| {
             // A segment's age is that of the newest trade before the next segment.
             let next = self.0.range(segment + 1..).next();
@@ -75,7 +76,7 @@ mod tests {
         let mut starts = SegmentStarts::default();
         for segment in 1..=10 {
             let id = segment * 10 - 1;
-            let last = TradeIdAndTime { id, at_us: id * 1_000_000 };
+            let last = TradeIdAndTime { id, at_us: Micros(id * 1_000_000) };
             let resume = ResumePoint { last, missing: vec![] };
             starts.record_start(segment, &[(source("BTC/USD"), resume)].into());
         }

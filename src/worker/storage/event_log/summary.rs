@@ -4,6 +4,7 @@ use super::codec::{self, EventCodecError};
 use crate::ingest::feed::{FeedEvent, FeedGap};
 use crate::ingest::model::Source;
 use crate::ingest::sequence::{MissingIds, ResumePoint, TradeIdAndTime};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_platform::segments::{LogOffset, SegmentRecord};
 use std::collections::BTreeMap;
 
@@ -64,7 +65,7 @@ impl LogSummary {
             }
             FeedEvent::GapOpened { source, gap: FeedGap::Trades(ids) } => {
                 // A feed that stands in for another region's begins with a gap.
-                let last = TradeIdAndTime { id: ids.first.saturating_sub(1), at_us: 0 };
+                let last = TradeIdAndTime { id: ids.first.saturating_sub(1), at_us: Micros::ZERO };
                 let first = ResumePoint { last, missing: Vec::new() };
                 let resume = self.resume_points.entry(source.clone()).or_insert(first);
                 resume.remove_gap(*ids);

@@ -3,6 +3,7 @@
 use super::{EventLog, EventLogError, PromptSyncs, decode_event, lock};
 use crate::ingest::feed::FeedEvent;
 use crate::ingest::model::{Source, Trade};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_platform::boxed;
 use cryptorun_platform::segments::LogOffset;
 use std::collections::BTreeMap;
@@ -50,7 +51,7 @@ impl EventLog {
 
     /// Returns a reader that continues after the trade at `at`, if the record there is a trade with time `at_us`.
     /// Blocks.
-    pub fn tail_after(&self, at: LogOffset, at_us: u64) -> Option<TradeTail> {
+    pub fn tail_after(&self, at: LogOffset, at_us: Micros) -> Option<TradeTail> {
         let record =
             self.inner.log().read(at, 1).ok()?.into_iter().next().filter(|it| it.at == at)?;
         let is_same = matches!(decode_event(&record), Ok(Some(FeedEvent::Trade(trade, _))) if trade.at_us == at_us);
@@ -58,7 +59,7 @@ impl EventLog {
     }
 
     /// Returns a reader that begins before every trade from `at_us` on, and whether the log reaches back that far.
-    pub fn tail_since(&self, at_us: u64) -> (TradeTail, bool) {
+    pub fn tail_since(&self, at_us: Micros) -> (TradeTail, bool) {
         let (first, wanted) =
             (self.first_segment(), lock(&self.inner.segment_starts).start_segment_for_time(at_us));
         let at = LogOffset { segment: wanted.unwrap_or(0).max(first), offset: 0 };

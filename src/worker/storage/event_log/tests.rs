@@ -1,5 +1,6 @@
 mod grouping;
 
+use cryptorun_core::types::market_time::Micros;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use cryptorun_core::types::time::WallTime;
@@ -154,7 +155,7 @@ async fn segments_are_deleted_once_every_consumer_has_acknowledged_them() {
     event_log.append(&trades(1_000..1_001)).await.expect("stored");
     let event_log = reopen_after_power_loss(&disk, settings());
     let resume = &event_log.resume_points(VenueId::Kraken)[&symbol("BTC/USD")];
-    assert_eq!(resume.last, TradeIdAndTime { id: 1_000, at_us: 1_000_000_000 });
+    assert_eq!(resume.last, TradeIdAndTime { id: 1_000, at_us: Micros(1_000_000_000) });
 }
 
 #[tokio::test]
@@ -245,9 +246,9 @@ async fn only_open_gaps_are_restored_after_a_crash() {
     // Trade 3 is stored, and is not fetched again.
     let missing = [2, 4].map(|id| MissingIds {
         ids: IdRange { first: id, last: id },
-        since_us: (id - 1) * 1_000_000,
+        since_us: Micros((id - 1) * 1_000_000),
     });
-    let last = TradeIdAndTime { id: 7, at_us: 7_000_000 };
+    let last = TradeIdAndTime { id: 7, at_us: Micros::secs(7) };
     assert_eq!(resume, ResumePoint { last, missing: missing.into() });
 }
 
@@ -405,7 +406,7 @@ fn record_encoding_matches_golden_bytes() {
     assert_eq!(
         [
             shown(&FeedEvent::Trade(trade(1), Via::Log)),
-            shown(&FeedEvent::Watermark { source: source.clone(), at_us: 258 }),
+            shown(&FeedEvent::Watermark { source: source.clone(), at_us: Micros(258) }),
             shown(&FeedEvent::GapOpened { source: source.clone(), gap: FeedGap::Trades(ids) }),
             shown(&FeedEvent::GapClosed { source: source.clone(), gap: crossed }),
             shown(&FeedEvent::GapLost { source, ids }),
@@ -442,7 +443,8 @@ fn event() -> impl Strategy<Value = FeedEvent> {
     };
     prop_oneof![
         (any::<u64>(), via()).prop_map(|(id, via)| FeedEvent::Trade(trade(id % 1_000_000), via)),
-        any::<u64>().prop_map(|at_us| FeedEvent::Watermark { source: source(), at_us }),
+        any::<u64>()
+            .prop_map(|at_us| FeedEvent::Watermark { source: source(), at_us: Micros(at_us) }),
         gap().prop_map(|gap| FeedEvent::GapOpened { source: source(), gap }),
         gap().prop_map(|gap| FeedEvent::GapClosed { source: source(), gap }),
         ids().prop_map(|ids| FeedEvent::GapLost { source: source(), ids }),

@@ -2,6 +2,7 @@
 
 use cryptorun_core::model::config::market::{Assignment, Listing, Market};
 use cryptorun_core::model::universe::{UniverseRule, UniverseSpan};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::UnprovenReason;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::CoverageState;
@@ -72,7 +73,7 @@ async fn run_healthy(lab: &TestWorkers, seconds: u64) {
 fn issued(lab: &TestWorkers, seconds: std::ops::Range<u64>) -> IdSet {
     let mut ids = IdSet::new();
     for trade in lab.state().venue_trades.iter().filter(|it| it.source == source(SOL)) {
-        if seconds.contains(&((trade.at_us / 1000 - START_MS) / 1000)) {
+        if seconds.contains(&((trade.at_us.wall().0 - START_MS) / 1000)) {
             ids.insert(trade.id);
         }
     }
@@ -88,9 +89,16 @@ async fn stored(lab: &TestWorkers, region: &str) -> [IdSet; 2] {
 
 async fn served(lab: &TestWorkers, region: &str) -> ServedMinutes {
     let site = lab.site(region);
-    minutes::latest(&site.shared, site.candles(), &source(SOL), 0..u64::MAX, 100, false)
-        .await
-        .unwrap()
+    minutes::latest(
+        &site.shared,
+        site.candles(),
+        &source(SOL),
+        Micros::ZERO..Micros::MAX,
+        100,
+        false,
+    )
+    .await
+    .unwrap()
 }
 
 /// Returns the bytes of a region's event log that its slowest scope has not acknowledged.

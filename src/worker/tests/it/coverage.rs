@@ -1,6 +1,7 @@
 use cryptorun_core::model::checks::{Check, CheckResult};
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::model::slo::Objective;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{CoverageState, IdSpan, MissingTrades, SourceCoverage};
 use cryptorun_platform::disk::Disk;
@@ -78,9 +79,9 @@ async fn backfill_of_earlier_trades_is_not_reported_as_a_gap() {
 async fn quiet_pairs_earlier_trades_reach_the_holder_in_time() {
     let lab = TestWorkers::start_three(["BTC/USD, ETH/USD"; 3]);
     lab.run(5, &[BTC]).await;
-    let long_ago_us = lab.now().0 * 1000 - 3_600_000_000;
+    let long_ago_us = lab.now().micros() - Micros::HOUR;
     let trades: Vec<Trade> =
-        (0..5).map(|n| lab.state().issue_trade(source(ETH), long_ago_us + n)).collect();
+        (0..5).map(|n| lab.state().issue_trade(source(ETH), long_ago_us + Micros(n))).collect();
     REGIONS.iter().for_each(|region| lab.state().deliver(region, &trades[4..]));
     lab.run(5, &[BTC]).await;
     lab.state().deliver(EU, &trades[..4]);
@@ -160,7 +161,7 @@ async fn comparison_finds_a_trade_that_only_the_ledger_has_and_waits_for_its_rep
     let lab = TestWorkers::start_three([BTC; 3]);
     lab.run(20, &[BTC]).await;
     lab.state().is_history_down = true;
-    let (east, at_us) = (lab.site(EAST).shared, lab.now().0 * 1000);
+    let (east, at_us) = (lab.site(EAST).shared, lab.now().micros());
     let trades = [lab.state().issue_trade(source(BTC), at_us)];
     east.hot.on_stored(&[FeedEvent::Trade(trades[0].clone(), Via::Feed)]);
     [WEST, EU].iter().for_each(|region| lab.state().deliver(region, &trades));
@@ -199,7 +200,7 @@ pub(crate) async fn start_with_a_wrong_trade(lab: &TestWorkers) {
     REGIONS.iter().for_each(|region| lab.start(region, BTC));
     [warm(), cold()].iter().for_each(|scope| lab.grant(scope, EAST));
     lab.run(69, &[BTC]).await;
-    let at_us = lab.now().0 * 1000;
+    let at_us = lab.now().micros();
     let wrong = Trade { id: 170, price: 99_999, at_us, ..lab.state().venue_trades[0].clone() };
     let (east, wrong) = (lab.site(EAST).shared, [FeedEvent::Trade(wrong, Via::Feed)]);
     lab.state().cut_off_regions.insert(EAST);

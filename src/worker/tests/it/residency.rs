@@ -153,7 +153,7 @@ impl Deployment {
     async fn trade(&self, lab: &TestWorkers, seconds: std::ops::Range<u64>) {
         for second in seconds {
             for (symbol, price) in [PUBLIC, RESIDENT] {
-                let (source, id, at_us) = (source(symbol), 101 + second, lab.now().0 * 1000);
+                let (source, id, at_us) = (source(symbol), 101 + second, lab.now().micros());
                 let trade = Trade {
                     source,
                     id,

@@ -1,6 +1,7 @@
 use cryptorun_client::session::state::ClockState;
 use cryptorun_core::model::checks::{Check, CheckResult, summarize};
 use cryptorun_core::model::report::ScopeReport;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_worker::testkit::{
     EAST, EU, REGIONS, START_MS, TestWorkers, WEST, cold, source, warm,
 };
@@ -39,8 +40,9 @@ async fn edit_store(
 }
 
 async fn candle(lab: &TestWorkers, region: &str, number: i64) -> Candle {
-    let read =
-        move |store: &mut CandleStore| store.candles(&source(BTC), minute(number), u64::MAX, 1);
+    let read = move |store: &mut CandleStore| {
+        store.candles(&source(BTC), Micros(minute(number)), Micros::MAX, 1)
+    };
     lab.site(region).candles().query(read).await.unwrap().remove(0)
 }
 
@@ -75,7 +77,7 @@ async fn an_edited_row_is_withheld_until_another_region_supplies_it() {
     corrupt_candle(&lab, WEST, 2, &original).await;
     edit_store(&lab, WEST, "DELETE FROM candle WHERE open_us = ?1", 4, None).await;
     let (rows, withheld) = lab.read_candles(WEST, BTC).await;
-    assert_eq!((rows.len(), withheld), (3, vec![minute(2)]));
+    assert_eq!((rows.len(), withheld), (3, vec![Micros(minute(2))]));
     assert!(rows.iter().all(|row| !row.complete), "a missing row's neighbours are unconfirmed");
     lab.run(5, &[]).await;
     let structure = lab.check(WEST, &warm(), Check::Structure);
@@ -171,7 +173,8 @@ async fn late_trade_does_not_overwrite_a_damaged_evicted_candle() {
     let lab = TestWorkers::start_three_with_hourly_scrub([BTC; 3]);
     let deliver = |minutes: std::ops::Range<i64>| {
         let mut state = lab.state();
-        let trades: Vec<_> = minutes.map(|it| state.issue_trade(source(BTC), minute(it))).collect();
+        let trades: Vec<_> =
+            minutes.map(|it| state.issue_trade(source(BTC), Micros(minute(it)))).collect();
         REGIONS.into_iter().for_each(|region| state.deliver(region, &trades));
     };
     deliver(-200..0);
@@ -213,7 +216,7 @@ async fn clock_drift_flags_rows_and_large_skew_withholds_them() {
     assert_eq!(lab.read_candles(WEST, BTC).await.0[0].clock, ClockState::Drift);
     offset.store(2 * 3_600_000, Ordering::Relaxed);
     lab.run(60, &[BTC]).await;
-    assert_eq!(lab.read_candles(WEST, BTC).await.1, [minute(1), minute(2)]);
+    assert_eq!(lab.read_candles(WEST, BTC).await.1, [minute(1), minute(2)].map(Micros));
     let versions = lab.site(WEST).tables().cold.versions.clone();
     let last = versions.run_query(|store| store.last("trades")).await.unwrap().unwrap();
     assert!(last.version.at <= lab.now(), "a version is dated {}", last.version.at);

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::time::WallTime;
-use cryptorun_ingest::ids::IdSet;
+use cryptorun_ingest::ids::MinuteSet;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ pub struct ArchivedCandles {
 
 #[async_trait]
 impl CandleArchive for ArchivedCandles {
-    async fn minutes(&self, at: WallTime) -> Result<BTreeMap<String, IdSet>, StoreError> {
+    async fn minutes(&self, at: WallTime) -> Result<BTreeMap<String, MinuteSet>, StoreError> {
         let members = |scope: &ScopeId| self.session.directive(scope).map(|it| it.members.clone());
         let cold = members(&ScopeId::new(Tier::Cold, self.warm.group.as_str())).unwrap_or_default();
         // Readers in a region without the cold scope could not get the expired candles.
@@ -30,7 +30,7 @@ impl CandleArchive for ArchivedCandles {
         let date = partition_date(at);
         let read = self.versions.run_query(move |store| {
             match store.lost_files_of(CANDLES, &date)?.is_empty() {
-                true => store.ids(CANDLES),
+                true => store.minutes(CANDLES),
                 false => Ok(BTreeMap::new()),
             }
         });

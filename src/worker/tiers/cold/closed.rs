@@ -4,8 +4,8 @@
 //! The table tracks archived records by token and sequence number: after a rollback a number may be reused, but never
 //! with the same token.
 
-use crate::ingest::ids::IdSet;
 use crate::ingest::model::Source;
+use crate::ingest::range_set::RangeSet;
 use crate::storage::fenced_log::fence::Sink;
 use crate::storage::fenced_log::proofs::Proofs;
 use crate::storage::fenced_log::record::decode_header;
@@ -19,6 +19,8 @@ use crate::tiers::warm::store::CandleStore;
 use cryptorun_archive::tables::candles;
 use cryptorun_client::session::state::{ClockState, SessionState};
 use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::market_time::Minute;
 use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,7 +30,7 @@ use std::time::Duration;
 const READ_BYTES_MAX: usize = 8 << 20;
 
 /// Sequence numbers of warm records, by fencing token.
-pub type RecordsByToken = BTreeMap<String, IdSet>;
+pub type RecordsByToken = BTreeMap<String, RangeSet<u64>>;
 
 /// Candles that closed or were revised since the last table version.
 pub struct NewClosedCandles {
@@ -49,10 +51,10 @@ pub struct WarmLogProgress {
 impl WarmLogProgress {
     /// Returns the minute (since the Unix epoch) before which all of a pair's candles are closed and no new one can
     /// appear.
-    pub fn candles_final_before(&self, pair: &str) -> u64 {
+    pub fn candles_final_before(&self, pair: &str) -> Minute {
         let proof =
             parse_source(pair).and_then(|source| self.proofs.get(&source)).unwrap_or_default();
-        first_unclosed_minute(proof.watermark).min(proof.proven_to.0 / 60_000)
+        first_unclosed_minute(proof.watermark).min(proof.proven_to.micros().minute())
     }
 }
 
@@ -113,7 +115,7 @@ impl ClosedCandles {
         let (Some(first), Some(proofs)) = (batches.first(), proofs) else { return Ok(None) };
         self.is_contiguous &= first.header.seq() == after + 1;
         let (keeps_all, sources) = (self.keeps_every_symbol(), self.sources.snapshot());
-        let mut closed: BTreeMap<(Source, u64), Candle> = BTreeMap::new();
+        let mut closed: BTreeMap<(Source, Micros), Candle> = BTreeMap::new();
         for CandleBatch { header, rows, .. } in batches {
             for records in [&mut self.archived_records, &mut self.newly_read_records] {
                 records.entry(header.token.to_string()).or_default().insert(header.seq());
@@ -148,16 +150,16 @@ impl ClosedCandles {
 }
 
 /// Returns the minute (since the Unix epoch) before which `watermark` has closed all candles.
-pub(crate) fn first_unclosed_minute(watermark: WallTime) -> u64 {
+pub(crate) fn first_unclosed_minute(watermark: WallTime) -> Minute {
     let CandleSettings { interval, lateness, .. } = CandleSettings::default();
     let closed = Duration::from_millis(watermark.0).saturating_sub(lateness);
-    closed.as_secs() / interval.as_secs()
+    Minute(closed.as_secs() / interval.as_secs())
 }
 
 /// Returns the sequence number of the last record of the warm log that is in `known`. After a rollback, the result can
 /// be below the highest number in `known`.
 fn last_archived_seq(store: &CandleStore, known: &RecordsByToken) -> Result<u64, StoreError> {
-    let last = known.values().filter_map(IdSet::last).max().unwrap_or(0);
+    let last = known.values().filter_map(RangeSet::last).max().unwrap_or(0);
     let mut seq = last.min(store.position().seq);
     while let Some(record) = store.records(seq.saturating_sub(1), seq, 1)?.pop() {
         let header = decode_header(&record).map_err(|error| store.decode_error(error))?;
@@ -245,8 +247,8 @@ mod tests {
         assert_eq!(scaled(u8::MAX, u8::MAX).close, 0);
     }
 
-    fn minute_revision(minute: u64, revision: u32) -> (u64, u32) {
-        (minute * 60_000_000, revision)
+    fn minute_revision(minute: u64, revision: u32) -> (Micros, u32) {
+        (Micros::mins(minute), revision)
     }
 
     #[tokio::test]

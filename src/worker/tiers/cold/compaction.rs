@@ -180,6 +180,7 @@ fn select_inputs(files: &[TableFile], now: WallTime, bytes_left: u64) -> Option<
 mod tests {
     use super::*;
     use crate::tiers::cold::tests::data_file;
+    use cryptorun_core::types::market_time::Micros;
     use cryptorun_core::types::position::Hash;
 
     const NOON: u64 = 1_768_046_400_000; // Noon UTC on 2026-01-10, in milliseconds since the Unix epoch.
@@ -188,8 +189,14 @@ mod tests {
     fn file(date: &str, at: u64, bytes: u64, is_compacted: bool) -> TableFile {
         let hash = Hash::of(format!("{date} {at}").as_bytes());
         let (first_us, last_us) = (at * 1_000, at * 1_000 + 9);
-        let file =
-            DataFile { date: date.to_owned(), hash, bytes, first_us, last_us, ..data_file(b"") };
+        let file = DataFile {
+            date: date.to_owned(),
+            hash,
+            bytes,
+            first_us: Micros(first_us),
+            last_us: Micros(last_us),
+            ..data_file(b"")
+        };
         TableFile { file, since: WallTime(at), is_compacted, until: None }
     }
 
@@ -204,8 +211,8 @@ mod tests {
             if let Some(replaced) = select_inputs(&files, WallTime(at), OUTPUT_BYTES_MAX) {
                 let sum = replaced.iter().map(|file| file.bytes).sum();
                 files.retain(|stored| !replaced.contains(&stored.file));
-                let at = replaced[0].first_us / 1_000;
-                files.push(file(&replaced[0].date, at, sum, true));
+                let at = replaced[0].first_us.wall();
+                files.push(file(&replaced[0].date, at.0, sum, true));
                 files.sort_by_key(|it| (it.file.date.clone(), it.file.first_us));
                 written += sum;
             }

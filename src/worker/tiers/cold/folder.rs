@@ -17,6 +17,7 @@ use cryptorun_archive::file::input::InputFile;
 use cryptorun_archive::file::scan::{Scanner, Selection};
 use cryptorun_archive::tables::merge;
 use cryptorun_archive::tables::trades::TableTrade;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_platform::disk::{self, Disk, FileStream, OpenMode};
@@ -190,8 +191,8 @@ impl Folder {
                 hash,
                 bytes,
                 rows,
-                first_us: files.iter().map(|file| file.first_us).min().unwrap_or(0),
-                last_us: files.iter().map(|file| file.last_us).max().unwrap_or(0),
+                first_us: files.iter().map(|file| file.first_us).min().unwrap_or(Micros::ZERO),
+                last_us: files.iter().map(|file| file.last_us).max().unwrap_or(Micros::ZERO),
                 symbols: symbols.flatten(),
                 csv_of: None,
             };
@@ -757,16 +758,23 @@ mod tests {
             let made = |id| {
                 let (price, quantity) = (1, 2);
                 let (venue, symbol) = ("kraken".into(), "BTC/USD".parse().unwrap());
-                let trade =
-                    TableTrade { venue, symbol, id, at_us: id, price, quantity, taker: Taker::Buy };
+                let trade = TableTrade {
+                    venue,
+                    symbol,
+                    id,
+                    at_us: Micros(id),
+                    price,
+                    quantity,
+                    taker: Taker::Buy,
+                };
                 let bytes = trades::write(&[trade]).unwrap();
-                let file = DataFile { first_us: id, last_us: id, ..file(&bytes) };
+                let file = DataFile { first_us: Micros(id), last_us: Micros(id), ..file(&bytes) };
                 folder.put("trades", &file, &bytes).unwrap();
                 file
             };
             let files = [3, 1, 2].map(made);
             let merged = folder.merge("trades", &files, &|| false).unwrap();
-            assert_eq!((merged.rows, merged.first_us, merged.last_us), (3, 1, 3));
+            assert_eq!((merged.rows, merged.first_us.0, merged.last_us.0), (3, 1, 3));
             let bytes = folder.read("trades", &merged.path(), 0, usize::MAX).unwrap();
             let rows = trades::read(bytes.into(), merged.hash).unwrap();
             assert!(rows.iter().map(|trade| trade.id).eq(1..4));

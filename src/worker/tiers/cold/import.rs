@@ -7,6 +7,7 @@ use cryptorun_archive::import::candle_batch::{CandleGroup, InvalidCandles};
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::tables::candles::CandleOrigin;
 use cryptorun_client::session::state::SessionState;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::ImportedRows;
 use cryptorun_platform::lock;
@@ -101,7 +102,7 @@ impl ImportJob {
 
     /// Refuses invalid candles.
     pub(super) fn validate(&self, session: &SessionState) -> Result<(), BatchImportError> {
-        let (Self::Candles(batch), now_us) = (self, session.cluster_time().0 * 1000) else {
+        let (Self::Candles(batch), now_us) = (self, session.cluster_time().micros()) else {
             return Ok(());
         };
         Ok(batch.groups.iter().try_for_each(|group| group.validate(now_us))?)
@@ -138,7 +139,7 @@ pub struct ImportBatch {
     pub is_dry_run: bool,
     pub skips_conflicts: bool,
     /// For each source, the time from which its trades come from the live feed.
-    pub live_from_us: BTreeMap<String, u64>,
+    pub live_from_us: BTreeMap<String, Micros>,
 }
 
 #[derive(Debug, Default)]

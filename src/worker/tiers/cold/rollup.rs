@@ -13,30 +13,30 @@
 //! 2. Its revision grows with each new or changed minute, so the previous longer candle need not be read.
 //! 3. Files are read only for days in which an interval ended or a minute changed.
 
-use crate::ingest::ids::IdSet;
-use crate::ingest::model::IdRange;
+use crate::ingest::ids::MinuteSet;
+use crate::ingest::ids::MinuteSpan;
 use crate::tiers::cold::closed::WarmLogProgress;
 use crate::tiers::cold::copier::Copier;
 use crate::tiers::cold::errors::MissingFile;
 use crate::tiers::cold::errors::WriterError;
-use crate::tiers::cold::versions::IdsBySource;
+use crate::tiers::cold::versions::MinutesBySource;
 use crate::tiers::cold::{CANDLES, partition_date};
 use cryptorun_archive::delta::version::DataFile;
 use cryptorun_archive::file::input::InputFile;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::series;
 use cryptorun_archive::tables::candles::{self, TableCandle};
-use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::market_time::Minute;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-const MINUTE_US: u64 = 60_000_000;
 const MINUTES_PER_DAY: u64 = 24 * 60;
 
 /// For each pair, the minutes for which the table is missing no candle.
-pub type CompleteMinutes = BTreeMap<String, IdSet>;
+pub type CompleteMinutes = BTreeMap<String, MinuteSet>;
 
 #[derive(Default)]
 pub struct Rollup {
@@ -68,16 +68,15 @@ impl Rollup {
         &mut self,
         minutes: Vec<TableCandle>,
         progress: WarmLogProgress,
-        imported: &IdsBySource,
+        imported: &MinutesBySource,
         copier: &Copier,
     ) -> Result<RollupOutput, WriterError> {
         let cold = &copier.cold;
         let (days, complete_minutes) = self.plan(minutes, progress, imported);
         let mut summed = RollupOutput { complete_minutes, ..RollupOutput::default() };
         for (number, mut work) in days {
-            let date = partition_date(WallTime(number * MINUTES_PER_DAY * MINUTE_US / 1_000));
-            let (from_us, to_us) =
-                (work.read_range.start * MINUTE_US, work.read_range.end * MINUTE_US);
+            let date = partition_date(Micros::days(number).wall());
+            let (from_us, to_us) = (work.read_range.start.start(), work.read_range.end.start());
             let files = cold.versions.run_query(move |store| {
                 Ok((store.live_files_of(CANDLES, &date)?, store.lost_files_of(CANDLES, &date)?))
             });
@@ -105,16 +104,16 @@ impl Rollup {
         &mut self,
         minutes: Vec<TableCandle>,
         progress: WarmLogProgress,
-        imported: &IdsBySource,
+        imported: &MinutesBySource,
     ) -> (BTreeMap<u64, DayRollup>, CompleteMinutes) {
         let (mut days, mut gained) = (BTreeMap::<u64, DayRollup>::new(), CompleteMinutes::new());
         // Include pairs without new minutes, because their intervals may have ended.
-        let mut new: BTreeMap<String, BTreeSet<u64>> =
+        let mut new: BTreeMap<String, BTreeSet<Minute>> =
             self.complete_minutes.keys().map(|pair| (pair.clone(), BTreeSet::new())).collect();
         for candle in minutes {
-            let minute = candle.open_us / MINUTE_US;
+            let minute = candle.open_us.minute();
             new.entry(candle.source()).or_default().insert(minute);
-            days.entry(minute / MINUTES_PER_DAY).or_default().new_minutes.push(candle);
+            days.entry(minute.0 / MINUTES_PER_DAY).or_default().new_minutes.push(candle);
         }
         for (pair, minutes) in new {
             let complete_so_far = self.complete_minutes.entry(pair.clone()).or_default();
@@ -125,16 +124,17 @@ impl Rollup {
             // The longer candles that ended before the table's last minute are already written. Among those that end
             // later, only the candles that contain the table's last minute have stored trades.
             let open = before.map(|last| (last, last + 1));
-            let changed = minutes.iter().map(|minute| (*minute, 0));
+            let changed = minutes.iter().map(|minute| (*minute, Minute::ZERO));
             let candles = changed.chain(open).flat_map(|(minute, behind)| {
-                let of = |interval: Interval| (interval, minute - minute % interval.minutes());
+                let of = |interval: Interval| (interval, minute.floor(interval.minutes()));
                 Interval::ABOVE_ONE_MINUTE.map(of).into_iter().filter(move |(interval, first)| {
                     (behind + 1..=over).contains(&(first + interval.minutes()))
                 })
             });
-            let due: BTreeSet<(Interval, u64)> = candles.collect();
+            let due: BTreeSet<(Interval, Minute)> = candles.collect();
             let ends = due.iter().map(|(interval, first)| first + interval.minutes() - 1).max();
-            let (last, is_contiguous) = (ends.unwrap_or(0).max(last), progress.is_contiguous);
+            let (last, is_contiguous) =
+                (ends.unwrap_or(Minute::ZERO).max(last), progress.is_contiguous);
             if let Some(more) =
                 newly_complete_range(before, &minutes, last, is_contiguous, settled_to)
             {
@@ -142,7 +142,7 @@ impl Rollup {
                 gained.entry(pair.clone()).or_default().insert_range(more);
             }
             let near_import =
-                |minute: &u64| imported.get(&pair).is_some_and(|it| it.contains(*minute));
+                |minute: &Minute| imported.get(&pair).is_some_and(|it| it.contains(*minute));
             // If imported trades adjoin the first live minute, only the minutes from there on must be in
             // `complete_so_far`. For each earlier minute, the `complete` flag of its own candle shows whether trades
             // are missing.
@@ -153,8 +153,8 @@ impl Rollup {
                     .filter(|import_boundary| (first..end).contains(import_boundary))
                     .unwrap_or(first);
                 let is_complete =
-                    complete_so_far.contains_all(IdRange { first: live_from, last: end - 1 });
-                let work = days.entry(first / MINUTES_PER_DAY).or_default();
+                    complete_so_far.contains_all(MinuteSpan { first: live_from, last: end - 1 });
+                let work = days.entry(first.0 / MINUTES_PER_DAY).or_default();
                 work.read_range(first..end);
                 work.due_intervals
                     .entry(pair.clone())
@@ -163,7 +163,7 @@ impl Rollup {
             }
             // A new row needs a higher revision than the stored row, which may come from an import.
             for minute in minutes.into_iter().filter(|it| Some(*it) <= before || near_import(it)) {
-                days.entry(minute / MINUTES_PER_DAY).or_default().read_range(minute..minute + 1);
+                days.entry(minute.0 / MINUTES_PER_DAY).or_default().read_range(minute..minute + 1);
             }
         }
         (days, gained)
@@ -172,22 +172,22 @@ impl Rollup {
 
 /// Returns the new range of a pair's minutes, ending no later than `last`, for which the table is missing no candle.
 fn newly_complete_range(
-    before: Option<u64>,
-    new: &BTreeSet<u64>,
-    last: u64,
+    before: Option<Minute>,
+    new: &BTreeSet<Minute>,
+    last: Minute,
     is_contiguous: bool,
-    to: u64,
-) -> Option<IdRange> {
-    let behind = before.map_or(0, |before| before + 1);
+    to: Minute,
+) -> Option<MinuteSpan> {
+    let behind = before.map_or(Minute::ZERO, |before| before + 1);
     let new = new.range(behind..).next().copied();
     let gained = match (before.filter(|_| is_contiguous), new) {
-        (Some(before), _) => IdRange { first: before, last },
-        (None, Some(new)) => IdRange { first: new, last },
+        (Some(before), _) => MinuteSpan { first: before, last },
+        (None, Some(new)) => MinuteSpan { first: new, last },
         // Some warm records were never archived, so candles may be missing. Start a separate range after the gap, which
         // later minutes can extend.
         (None, None) => {
             let closed = to.checked_sub(1).filter(|closed| *closed > behind)?;
-            IdRange { first: closed, last: closed }
+            MinuteSpan { first: closed, last: closed }
         }
     };
     (gained.last >= behind).then_some(gained)
@@ -200,14 +200,14 @@ struct DayRollup {
     /// The longer candles to compute, by pair.
     due_intervals: BTreeMap<String, DueIntervals>,
     /// The range of stored minutes that must be read as input.
-    read_range: Range<u64>,
+    read_range: Range<Minute>,
 }
 
 /// Maps a longer candle's interval and first minute to whether the table has all of its minutes.
-type DueIntervals = BTreeMap<(Interval, u64), bool>;
+type DueIntervals = BTreeMap<(Interval, Minute), bool>;
 
 impl DayRollup {
-    fn read_range(&mut self, more: Range<u64>) {
+    fn read_range(&mut self, more: Range<Minute>) {
         self.read_range = match self.read_range.is_empty() {
             true => more,
             false => self.read_range.start.min(more.start)..self.read_range.end.max(more.end),
@@ -216,7 +216,7 @@ impl DayRollup {
 
     /// Marks the longer candles that overlap a lost file as incomplete.
     fn mark_lost(&mut self, lost: &DataFile) {
-        let (first, last) = (lost.first_us / MINUTE_US, lost.last_us / MINUTE_US);
+        let (first, last) = (lost.first_us.minute(), lost.last_us.minute());
         for ((interval, begin), is_complete) in self.due_intervals.values_mut().flatten() {
             *is_complete &= last < *begin || begin + interval.minutes() <= first;
         }
@@ -231,7 +231,7 @@ impl DayRollup {
             IntervalAggregator { due_by_pair, ..IntervalAggregator::default() },
         );
         candles::scan(files, |stored| {
-            if read_range.contains(&(stored.open_us / MINUTE_US)) {
+            if read_range.contains(&(stored.open_us.minute())) {
                 while let Some(earlier) =
                     new_minutes.next_if(|new_minutes| cmp_by_key(new_minutes, &stored).is_lt())
                 {
@@ -253,7 +253,7 @@ struct IntervalAggregator {
     pending_minute: Option<TableCandle>,
     /// The longer candles that must be computed for the current pair. `sums` has their running totals.
     due_for_current_pair: DueIntervals,
-    sums: BTreeMap<(Interval, u64), TableCandle>,
+    sums: BTreeMap<(Interval, Minute), TableCandle>,
     output: RollupOutput,
 }
 
@@ -288,9 +288,9 @@ impl IntervalAggregator {
     /// Adds a minute's final revision to the running totals.
     fn add(&mut self, minute: Option<TableCandle>) {
         let Some(minute) = minute else { return self.next_pair() };
-        let at = minute.open_us / MINUTE_US;
+        let at = minute.open_us.minute();
         for interval in Interval::ABOVE_ONE_MINUTE {
-            let first = at - at % interval.minutes();
+            let first = at.floor(interval.minutes());
             let Some(is_complete) = self.due_for_current_pair.get(&(interval, first)) else {
                 continue;
             };

@@ -14,6 +14,7 @@ use cryptorun_archive::file::FileError;
 use cryptorun_archive::tables::liquidity::{self, Liquidity, TableLiquidity};
 use cryptorun_archive::tables::quotes::{self, TableQuote};
 use cryptorun_core::model::config::market::Listing;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::{BootTime, Clock};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,9 +32,9 @@ pub trait TableSample: Sample + 'static {
     /// Returns whether a scope with these settings keeps the table.
     fn is_kept(listing: &Listing) -> bool;
 
-    fn to_row(self, source: &Source, at_us: u64) -> Self::Row;
+    fn to_row(self, source: &Source, at_us: Micros) -> Self::Row;
 
-    fn time_of(row: &Self::Row) -> u64;
+    fn time_of(row: &Self::Row) -> Micros;
 
     fn write(rows: &[Self::Row]) -> Result<Vec<u8>, FileError>;
 }
@@ -92,7 +93,7 @@ impl SampleCursors {
         };
         let sample = move |source: &Source| {
             let fresh = hot.quote_with_status(source).filter(|it| it.stale.is_none())?;
-            Some((source.clone(), Quote { at_us: 0, ..fresh.quote }))
+            Some((source.clone(), Quote { at_us: Micros::ZERO, ..fresh.quote }))
         };
         let sample_all =
             move || kept_sources::<Quote>(&sources).iter().filter_map(&sample).collect();
@@ -144,8 +145,9 @@ impl<T: TableSample> SampleCursor<T> {
             let periods = IdRange { first: before.unwrap_or(*first), last: *last };
             gained.entry(pair.clone()).or_default().insert_range(periods);
             self.last_period_by_pair.insert(pair, *last);
-            let to_row =
-                |(period, value): (u64, T)| value.to_row(source, period * T::PERIOD_MS * 1_000);
+            let to_row = |(period, value): (u64, T)| {
+                value.to_row(source, WallTime(period * T::PERIOD_MS).micros())
+            };
             rows.extend(new.into_iter().map(to_row));
         }
         (!rows.is_empty()).then_some((rows, gained))
@@ -164,7 +166,7 @@ impl TableSample for Quote {
         listing.quotes
     }
 
-    fn to_row(self, source: &Source, at_us: u64) -> TableQuote {
+    fn to_row(self, source: &Source, at_us: Micros) -> TableQuote {
         let price = |level: BookLevel| to_table_scale(level.price.into(), self.price_scale);
         let quantity = |level: BookLevel| to_table_scale(level.qty.into(), self.qty_scale);
         TableQuote {
@@ -178,7 +180,7 @@ impl TableSample for Quote {
         }
     }
 
-    fn time_of(row: &TableQuote) -> u64 {
+    fn time_of(row: &TableQuote) -> Micros {
         row.at_us
     }
 
@@ -195,12 +197,12 @@ impl TableSample for Liquidity {
         listing.liquidity
     }
 
-    fn to_row(self, source: &Source, at_us: u64) -> TableLiquidity {
+    fn to_row(self, source: &Source, at_us: Micros) -> TableLiquidity {
         let (venue, symbol) = (source.venue.as_str().into(), source.symbol.clone());
         TableLiquidity { venue, symbol, sample: Self { at_us, ..self } }
     }
 
-    fn time_of(row: &TableLiquidity) -> u64 {
+    fn time_of(row: &TableLiquidity) -> Micros {
         row.sample.at_us
     }
 
@@ -222,7 +224,13 @@ mod tests {
         let level = |price| BookLevel { price, qty: 3 };
         (
             source(),
-            Quote { bid: level(bid), ask: level(bid + 1), price_scale: 1, qty_scale: 8, at_us: 0 },
+            Quote {
+                bid: level(bid),
+                ask: level(bid + 1),
+                price_scale: 1,
+                qty_scale: 8,
+                at_us: Micros::ZERO,
+            },
         )
     }
 
@@ -239,7 +247,7 @@ mod tests {
     /// Returns the seconds and bids of the next version's rows.
     fn take_seconds_and_bids(new: &mut SampleCursor<Quote>) -> Vec<(u64, i128)> {
         let rows = new.take(LATER).map(|(rows, _)| rows).unwrap_or_default();
-        rows.iter().map(|row| (row.at_us / 1_000_000, row.bid / 10_i128.pow(17))).collect()
+        rows.iter().map(|row| (row.at_us / Micros::SECOND, row.bid / 10_i128.pow(17))).collect()
     }
 
     #[test]
@@ -253,7 +261,7 @@ mod tests {
         }
         let mut first = cursor(&east);
         let (rows, table) = first.take(LATER).unwrap();
-        let found = rows.iter().map(|row| row.at_us / 1_000_000);
+        let found = rows.iter().map(|row| row.at_us / Micros::SECOND);
         assert!(found.eq((100..110).filter(|second| *second != 104)));
         assert_eq!(rows[0].bid, 33 * 10_i128.pow(17));
         assert_eq!(table["kraken:BTC/USD"].span_count(), 1);
@@ -285,7 +293,8 @@ mod tests {
     fn rows_are_those_of_the_scope_up_to_now_in_table_order() {
         let at = |venue| Source { venue, ..source() };
         let depths = Default::default();
-        let sample = Liquidity { at_us: 0, spread_bps: 2.0, spread_mean_bps: None, depths };
+        let sample =
+            Liquidity { at_us: Micros::ZERO, spread_bps: 2.0, spread_mean_bps: None, depths };
         let recent = Arc::<RecentSamples<Liquidity>>::default();
         (1..=3).for_each(|minute| recent.record(minute, VenueId::ALL.map(|it| (at(it), sample))));
         let own = [at(VenueId::Kraken), at(VenueId::Binance)];
@@ -295,7 +304,7 @@ mod tests {
         sources.set(scope(own, true));
         let (rows, _) = new.take(WallTime(179_999)).unwrap();
         let found: Vec<_> =
-            rows.iter().map(|it| (&*it.venue, it.sample.at_us / 60_000_000)).collect();
+            rows.iter().map(|it| (&*it.venue, it.sample.at_us / Micros::MINUTE)).collect();
         assert_eq!(found, [("binance", 1), ("binance", 2), ("kraken", 1), ("kraken", 2)]);
     }
 

@@ -42,6 +42,7 @@ use cryptorun_client::session::state::SessionState;
 use cryptorun_core::controller::directive::{Directive, DirectivePeer};
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::model::session::WorkerAddresses;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
@@ -265,7 +266,7 @@ impl Site {
             price_scale,
             qty_scale,
             taker,
-            at_us: 1_766_015_990_000_000 + id * 1_000_000,
+            at_us: Micros(1_766_015_990_000_000 + id * 1_000_000),
         };
         let events: Vec<_> = ids.map(|id| FeedEvent::Trade(trade(id), Via::Feed)).collect();
         self.event_log.append(&events).await.unwrap();
@@ -348,7 +349,15 @@ impl Site {
 /// Returns the metadata of a data file that has this content and one row.
 pub(crate) fn data_file(content: &[u8]) -> DataFile {
     let (date, hash, bytes) = ("2026-01-10".to_owned(), Hash::of(content), content.len() as u64);
-    DataFile { date, hash, bytes, rows: 1, first_us: 1, last_us: 2, ..DataFile::default() }
+    DataFile {
+        date,
+        hash,
+        bytes,
+        rows: 1,
+        first_us: Micros(1),
+        last_us: Micros(2),
+        ..DataFile::default()
+    }
 }
 
 /// Returns a version of the first epoch that changes nothing.

@@ -9,7 +9,7 @@ mod regions;
 
 pub use files::{RetainedRange, TableFile};
 pub use import_ledger::{BreakDecisions, ImportRecord, SourceChanges};
-pub use imports::{IMPORTED_MINUTES, IdsBySource, STALE_MINUTES};
+pub use imports::{IMPORTED_MINUTES, IdsBySource, MinutesBySource, STALE_MINUTES, cast_sets};
 
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
@@ -433,6 +433,7 @@ pub(crate) mod tests {
     use crate::storage::fenced_log::store::Store as _;
     use crate::tiers::cold::tests::{data_file, empty_version};
     use cryptorun_archive::delta::version::{DataFile, TableSettings};
+    use cryptorun_core::types::market_time::Micros;
     use cryptorun_core::types::token::Token;
     use cryptorun_core::wire::IdSpan;
 
@@ -440,8 +441,12 @@ pub(crate) mod tests {
 
     fn version(number: u64, previous: Hash, first: u64, last: u64) -> VersionEntry {
         let ids = BTreeMap::from([("kraken:BTC/USD".to_owned(), vec![IdSpan { first, last }])]);
-        let file =
-            |n: u64| DataFile { rows: 10, first_us: n, last_us: n, ..data_file(&n.to_le_bytes()) };
+        let file = |n: u64| DataFile {
+            rows: 10,
+            first_us: Micros(n),
+            last_us: Micros(n),
+            ..data_file(&n.to_le_bytes())
+        };
         let (at, files) = (WallTime(number + 1), vec![file(number)]);
         // Every tenth version is a compaction.
         let replaced = if number % 10 == 9 { number - 9..number } else { 0..0 };

@@ -20,6 +20,8 @@ pub use forks::preview_fork_merge;
 
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{self, IdRange};
+use crate::ingest::range_set::RangeSet;
+use crate::ingest::range_set::Unit;
 use crate::scope::conflict::Conflict;
 use crate::scope::refill::Refill;
 use crate::scope::tier::{
@@ -35,6 +37,7 @@ use crate::tiers::cold::import::{ImportJobResult, ImportResultSender};
 use crate::tiers::cold::rollup::Rollup;
 use crate::tiers::cold::samples::SampleCursors;
 use crate::tiers::cold::scope::ColdScope;
+use crate::tiers::cold::versions::MinutesBySource;
 use crate::tiers::cold::versions::{IdsBySource, SharedVersionStore, VersionEntry, VersionStore};
 use crate::tiers::cold::{EXTERNAL, PARQUET_TABLES, TRADES, TRADES_CSV, to_table_trade};
 use crate::tiers::coverage::{StoredIds, to_id_span};
@@ -48,6 +51,7 @@ use cryptorun_archive::tables::trades::TableTrade;
 use cryptorun_archive::tables::trades::synthetic_ids::is_synthetic_id;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::machine::diagnose::CLOCK_WARN_MS;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
@@ -117,9 +121,9 @@ struct WriterState {
     /// trades has been written after them.
     merged_imports: Option<VecDeque<ForkedVersion>>,
     /// The id and time of the last trade in the latest import batch, by source.
-    last_imported: BTreeMap<String, (u64, u64)>,
+    last_imported: BTreeMap<String, (u64, Micros)>,
     /// Minutes near imported trades whose candles came from the warm tier without those trades, and must be rebuilt.
-    boundary_minutes: IdsBySource,
+    boundary_minutes: MinutesBySource,
 }
 
 impl WriterState {
@@ -397,11 +401,11 @@ fn encode_pending_write(entries: &[VersionEntry]) -> PendingWrite {
     PendingWrite { rows, row_count: entries.len() as u32, ..PendingWrite::default() }
 }
 
-fn contains(sets: &IdsBySource, source: &str, id: u64) -> bool {
+fn contains<T: Unit>(sets: &BTreeMap<String, RangeSet<T>>, source: &str, id: T) -> bool {
     sets.get(source).is_some_and(|set| set.contains(id))
 }
 
-fn to_id_spans(ids: IdsBySource) -> Ids {
+fn to_id_spans<T: Unit>(ids: BTreeMap<String, RangeSet<T>>) -> Ids {
     ids.into_iter()
         .filter(|(_, ids)| !ids.is_empty())
         .map(|(source, ids)| (source, ids.ranges().map(to_id_span).collect()))

@@ -14,6 +14,7 @@ use crate::replication::protocol::TRADES;
 use crate::scope::refill::Refill;
 use crate::storage::codec::encode;
 use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::lock;
 use futures_util::StreamExt;
@@ -220,9 +221,9 @@ impl<'a> Repair<'a> {
 
     fn next_request(&self, source: &Source) -> Option<VenueRequest> {
         let CoverageTracker { config, ledger, .. } = self.tracker;
-        let now_us = config.session.cluster_time().0.saturating_mul(1000);
+        let now_us = config.session.cluster_time().micros();
         let times_us = |ids: IdRange| match ledger.times_around(source, ids).into_inner() {
-            (from_us, u64::MAX) => from_us..=now_us.max(from_us),
+            (from_us, Micros::MAX) => from_us..=now_us.max(from_us),
             (from_us, to_us) => from_us..=to_us,
         };
         self.with_repairer(source, |it| it.next_request(self.tracker.now(), times_us))

@@ -4,8 +4,11 @@ use super::HotTier;
 use super::samples::{RecentSamples, Sample};
 use crate::ingest::decimal::render;
 use crate::ingest::liquidity::{BookLiquidity, SPREAD_SCALE};
-use crate::ingest::model::{IdRange, Source};
+use crate::ingest::model::Source;
+use crate::ingest::range_set::Span;
 use cryptorun_archive::tables::liquidity::{BandDepth, Liquidity};
+use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::time::{Millis, WallTime};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -22,10 +25,10 @@ impl Sample for Liquidity {
 
 impl RecentSamples<Liquidity> {
     /// Returns the sample that was taken at the start of the minute that contains `at_us`.
-    pub fn at(&self, source: &Source, at_us: u64) -> Option<Liquidity> {
-        let period_us = Liquidity::PERIOD_MS * 1_000;
+    pub fn at(&self, source: &Source, at_us: Micros) -> Option<Liquidity> {
+        let period_us = Millis(Liquidity::PERIOD_MS).micros();
         let minute = at_us / period_us;
-        let (_, sample) = self.within(source, IdRange { first: minute, last: minute }, 1).pop()?;
+        let (_, sample) = self.within(source, Span { first: minute, last: minute }, 1).pop()?;
         Some(Liquidity { at_us: minute * period_us, ..sample })
     }
 }
@@ -44,20 +47,23 @@ impl HotTier {
             return Err(format!("the feed has not read the book for {} s", age.as_secs()));
         }
         let at_ms = self.config.session.cluster_time().0.saturating_sub(age.as_millis() as u64);
-        Ok(to_liquidity(&measured, at_ms.saturating_mul(1_000)))
+        Ok(to_liquidity(&measured, WallTime(at_ms).micros()))
     }
 
     /// Samples the liquidity of every source at each full minute, until stopped.
     pub(super) async fn sample_liquidity(self: Arc<Self>, stop: CancellationToken) {
         let sample = |source: &Source| {
-            Some((source.clone(), Liquidity { at_us: 0, ..self.current_liquidity(source).ok()? }))
+            Some((
+                source.clone(),
+                Liquidity { at_us: Micros::ZERO, ..self.current_liquidity(source).ok()? },
+            ))
         };
         let sample_all = || self.sources().iter().filter_map(&sample).collect();
         self.liquidity.run_sampler(|| self.config.session.cluster_time(), sample_all, stop).await;
     }
 }
 
-fn to_liquidity(measured: &BookLiquidity, at_us: u64) -> Liquidity {
+fn to_liquidity(measured: &BookLiquidity, at_us: Micros) -> Liquidity {
     let BookLiquidity { bids, asks, scale, .. } = *measured;
     let basis_points = |spread: u64| nearest_float(spread.into(), SPREAD_SCALE);
     Liquidity {
@@ -123,15 +129,15 @@ mod tests {
             ..BookLiquidity::default()
         };
         let samples = MinuteSamples::default();
-        samples.record(7, [(source(), to_liquidity(&measured, 0))]);
-        let sample = samples.at(&source(), 420_000_000).unwrap();
+        samples.record(7, [(source(), to_liquidity(&measured, Micros::ZERO))]);
+        let sample = samples.at(&source(), Micros::mins(7)).unwrap();
         assert_eq!(
             (sample.at_us, sample.spread_bps, sample.spread_mean_bps),
-            (420_000_000, 2.5, Some(0.3))
+            (Micros::mins(7), 2.5, Some(0.3))
         );
         let widest =
             BandDepth { bid: 445_000.0, ask: 0.3, bid_complete: true, ask_complete: false };
         assert_eq!(sample.depths[2], widest);
-        assert_eq!(samples.at(&source(), 480_000_000), None, "an old sample is not repeated");
+        assert_eq!(samples.at(&source(), Micros::mins(8)), None, "an old sample is not repeated");
     }
 }

@@ -56,6 +56,7 @@ mod tests {
     use super::*;
     use crate::ingest::history::ListedTrades;
     use crate::ingest::model::{IdRange, Source, Trade};
+    use cryptorun_core::types::market_time::Micros;
     use std::ops::RangeInclusive;
     use tokio::time::{Instant, sleep};
 
@@ -63,7 +64,12 @@ mod tests {
 
     #[async_trait::async_trait]
     impl TradeHistory for RespondsAfter {
-        async fn trades(&self, _: &Source, _: u64, _: u64) -> Result<Vec<Trade>, HistoryError> {
+        async fn trades(
+            &self,
+            _: &Source,
+            _: Micros,
+            _: Micros,
+        ) -> Result<Vec<Trade>, HistoryError> {
             unreachable!()
         }
 
@@ -71,7 +77,7 @@ mod tests {
             &self,
             _: &Source,
             _: IdRange,
-            _: RangeInclusive<u64>,
+            _: RangeInclusive<Micros>,
         ) -> Result<ListedTrades, HistoryError> {
             unreachable!()
         }

@@ -2,6 +2,7 @@
 
 use super::id_deltas::IdDeltas;
 use crate::ingest::model::{IdRange, Quote, Source, Trade, VenueId};
+use cryptorun_core::types::market_time::Micros;
 use serde::{Deserialize, Serialize};
 
 /// The stream kind for event log comparisons. It must differ from the call numbers in `replication/protocol.rs`.
@@ -18,7 +19,7 @@ pub enum LinkMessage {
     /// Trades that the receiver seems to lack, because it has not announced their ids in time.
     Trades(Vec<Trade>),
     /// All trades of `source` up to and including `at_us` have been sent.
-    Complete { source: Source, at_us: u64 },
+    Complete { source: Source, at_us: Micros },
     /// Best bids and asks, for a receiver without a working feed.
     Quotes(Vec<(Source, Quote)>),
 }

@@ -86,7 +86,7 @@ impl HotTier {
         let is_free = until.is_some_and(|until| {
             let oldest =
                 self.ledger.retained(source).first().map(|id| IdRange { first: id, last: id });
-            let is_later = |ids| *self.ledger.times_around(source, ids).start() >= until.0 * 1000;
+            let is_later = |ids| *self.ledger.times_around(source, ids).start() >= until.micros();
             self.current_sources().contains(source) && oldest.is_some_and(is_later)
         });
         (!is_free).then(|| scope.clone())

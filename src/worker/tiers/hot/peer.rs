@@ -5,6 +5,7 @@ use super::message::LinkState;
 use super::recent::RecentTrades;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source, Trade};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_platform::clock::BootTime;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -21,7 +22,7 @@ pub struct PeerProgress {
     /// The trades that will be pushed unless the peer announces them first, as `(push deadline, offset of the trade)`.
     pending_pushes: VecDeque<(BootTime, u64)>,
     /// By source, the time in the last `Complete` message sent to the peer.
-    sent_watermarks_us: BTreeMap<Source, u64>,
+    sent_watermarks_us: BTreeMap<Source, Micros>,
 }
 
 impl PeerProgress {
@@ -89,7 +90,7 @@ impl PeerProgress {
     }
 
     /// Returns the advanced watermarks to send to a peer without its own feed. Returns none while pushes are pending.
-    pub fn take_new_watermarks(&mut self, recent: &RecentTrades) -> Vec<(Source, u64)> {
+    pub fn take_new_watermarks(&mut self, recent: &RecentTrades) -> Vec<(Source, Micros)> {
         if !self.has_no_feed() || !self.pending_pushes.is_empty() {
             return Vec::new();
         }

@@ -7,6 +7,7 @@ use super::HotTier;
 use crate::ingest::feed::{FeedReport, SymbolReport, Via};
 use crate::ingest::model::{Quote, Source, VenueId};
 use crate::ingest::stream::UNVERIFIED_WINDOW;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::lock;
@@ -83,12 +84,12 @@ impl HotTier {
             let (stale, via) = (reason.or(Some(StaleReason::Unverified)), Via::Feed);
             return Some(SourcedQuote { quote, via, stale, is_idle: true, unverified_for, delay });
         };
-        let now_us = self.config.platform.clock.wall().0.saturating_mul(1_000);
+        let now_us = self.config.platform.clock.wall().micros();
         let age =
             micros((now_us.cast_signed() - quote.at_us.cast_signed()).saturating_sub(error_us));
         let off = Duration::from_micros(error_us.unsigned_abs());
         let stale = (off > CLOCK_ERROR_MAX).then_some(StaleReason::ClockError(off));
-        let is_idle = quote.at_us > 0 && age > IDLE_AFTER;
+        let is_idle = quote.at_us > Micros::ZERO && age > IDLE_AFTER;
         Some(SourcedQuote { quote, via, stale, is_idle, unverified_for, delay })
     }
 

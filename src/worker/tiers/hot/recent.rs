@@ -4,6 +4,7 @@ use crate::ingest::feed::{FeedEvent, Via};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source, Trade};
 use crate::ingest::sequence::ResumePoint;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_platform::clock::BootTime;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -36,7 +37,7 @@ struct SourceIndex {
     evicted: IdSet,
     /// The offset of each buffered trade, by id.
     offsets: BTreeMap<u64, u64>,
-    watermark_us: u64,
+    watermark_us: Micros,
 }
 
 impl RecentTrades {
@@ -153,8 +154,8 @@ impl RecentTrades {
         (!evicted.is_empty()).then_some(evicted)
     }
 
-    pub fn watermark_us(&self, source: &Source) -> u64 {
-        self.streams.get(source).map_or(0, |stream| stream.watermark_us)
+    pub fn watermark_us(&self, source: &Source) -> Micros {
+        self.streams.get(source).map_or(Micros::ZERO, |stream| stream.watermark_us)
     }
 
     /// Returns a view of a source's buffered trades. The caller adds the missing ids from the ledger.

@@ -3,7 +3,8 @@
 //! Venues do not resend their books, and the event log does not store them. Every worker therefore keeps the last 30
 //! minutes, so that a new holder can continue a table where the last one stopped.
 
-use crate::ingest::model::{IdRange, Source};
+use crate::ingest::model::Source;
+use crate::ingest::range_set::Span;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::lock;
 use std::collections::{BTreeMap, VecDeque};
@@ -32,7 +33,7 @@ pub struct RecentSamples<T> {
 
 /// Consecutive periods with the same value.
 struct Run<T> {
-    periods: IdRange,
+    periods: Span<u64>,
     value: T,
 }
 
@@ -83,15 +84,13 @@ impl<T: Sample> RecentSamples<T> {
                 Some(run) if run.value == value && run.periods.last + 1 == period => {
                     run.periods.last = period;
                 }
-                _ => {
-                    runs.push_back(Run { periods: IdRange { first: period, last: period }, value })
-                }
+                _ => runs.push_back(Run { periods: Span { first: period, last: period }, value }),
             }
         }
     }
 
     /// Returns the first `limit` samples of a source within `periods`, each with its period.
-    pub fn within(&self, source: &Source, periods: IdRange, limit: usize) -> Vec<(u64, T)> {
+    pub fn within(&self, source: &Source, periods: Span<u64>, limit: usize) -> Vec<(u64, T)> {
         let all = lock(&self.runs);
         let samples = all.get(source).into_iter().flatten().flat_map(|run| {
             let common = run.periods.first.max(periods.first)..=run.periods.last.min(periods.last);
@@ -107,7 +106,7 @@ mod tests {
     use crate::ingest::test_util::source;
     use tokio::time::Instant;
 
-    const ALL: IdRange = IdRange { first: 0, last: u64::MAX };
+    const ALL: Span<u64> = Span { first: 0, last: u64::MAX };
 
     impl Sample for u64 {
         const PERIOD_MS: u64 = 60_000;

@@ -10,6 +10,7 @@ use crate::ingest::sequence::{FollowedPair, FollowedPairs, ResumePoint, TradeIdA
 use crate::tiers::sources::{ScopeSources, SourceSet};
 use crate::tiers::symbol_map::SymbolMap;
 use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::lock;
 use std::collections::{BTreeMap, BTreeSet};
@@ -127,11 +128,11 @@ impl HotTier {
                             missing,
                         });
                     }
-                    FollowedPair { resume, since_us: 0 }
+                    FollowedPair { resume, since_us: Micros::ZERO }
                 });
                 let added = sets.iter().filter(|it| it.current.contains(source));
                 if let Some(at) = added.map(|it| it.changes.added.get(source)).min() {
-                    pair.since_us = at.map_or(0, |at| at.0.saturating_mul(1000));
+                    pair.since_us = at.map_or(Micros::ZERO, |at| at.micros());
                 }
                 pairs.insert(source.symbol.clone(), pair);
             }

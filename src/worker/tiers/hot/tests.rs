@@ -33,13 +33,13 @@ fn new_clock() -> Arc<TokioClock> {
 
 fn quote(bid: i64) -> Quote {
     let level = |price| BookLevel { price, qty: 5 };
-    Quote { bid: level(bid), ask: level(bid + 1), price_scale: 1, qty_scale: 8, at_us: 7 }
+    Quote { bid: level(bid), ask: level(bid + 1), price_scale: 1, qty_scale: 8, at_us: Micros(7) }
 }
 
 pub(super) fn trade(id: u64) -> Trade {
     let (price_scale, qty_scale, at_us) = (1, 8, id * 10_000);
     let (price, qty, taker) = (1000, 5, Side::Buy);
-    Trade { source: source(), id, price, qty, price_scale, qty_scale, taker, at_us }
+    Trade { source: source(), id, price, qty, price_scale, qty_scale, taker, at_us: Micros(at_us) }
 }
 
 struct Site {
@@ -117,7 +117,7 @@ fn site(clock: &Arc<TokioClock>, region: &str, home: Option<&str>, log: Option<&
                     stored.on_stored(&trades.into_iter().map(event).collect::<Vec<_>>());
                 }
                 Update::Evidence { .. } | Update::Settled { .. } => {}
-                Update::Complete { at_us, .. } => *complete.lock().unwrap() = at_us,
+                Update::Complete { at_us, .. } => *complete.lock().unwrap() = at_us.0,
             }
         }
     });
@@ -230,7 +230,7 @@ async fn region_without_a_feed_gets_trades_and_watermarks_immediately() {
         eu.receive_trade(id);
         east.receive_trade(id);
         let at_us = id * 10_000;
-        east.hot.on_stored(&[FeedEvent::Watermark { source: source(), at_us }]);
+        east.hot.on_stored(&[FeedEvent::Watermark { source: source(), at_us: Micros(at_us) }]);
         tokio::time::sleep(Duration::from_millis(10)).await;
         assert_eq!(west.view().last_id, Some(id), "the nearest does not wait");
     }
@@ -296,7 +296,8 @@ async fn venues_rank_by_freshness_reliability_delay_and_priority() {
     let report = |secs_ago: u64, unverified_for: u64, valid: bool| {
         let level = BookLevel { price: 10, qty: 5 };
         let at_us = 1_700_000_000_000_000 - secs_ago * 1_000_000;
-        let quote = Quote { bid: level, ask: level, price_scale: 1, qty_scale: 8, at_us };
+        let quote =
+            Quote { bid: level, ask: level, price_scale: 1, qty_scale: 8, at_us: Micros(at_us) };
         let (last_quote, unverified_for) = (Some(quote), Duration::from_secs(unverified_for));
         let quote = last_quote.filter(|_| valid);
         let symbol = SymbolReport { quote, last_quote, unverified_for, ..SymbolReport::default() };
@@ -412,7 +413,7 @@ fn messages_round_trip_and_malformed_ones_are_rejected() {
         LinkMessage::State(state),
         LinkMessage::Have(vec![0, 7, 5]),
         LinkMessage::Trades(vec![trade(7), trade(8)]),
-        LinkMessage::Complete { source: source(), at_us: 9 },
+        LinkMessage::Complete { source: source(), at_us: Micros(9) },
         LinkMessage::Quotes(vec![]),
     ] {
         let bytes = encode(&message);

@@ -6,6 +6,7 @@
 use super::HotTier;
 use super::quotes::SourcedQuote;
 use crate::ingest::model::{Source, Symbol, VenueId};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_platform::lock;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +18,7 @@ const UNVERIFIED_STEP: Duration = Duration::from_secs(15);
 const DELAY_STEP: Duration = Duration::from_millis(100);
 
 /// A clock error above this is reported as uncertain timing, because no network delay is this long.
-pub const UNCERTAIN_CLOCK_ERROR_US: u64 = 1_000_000;
+pub const UNCERTAIN_CLOCK_ERROR_US: Micros = Micros::SECOND;
 
 /// The most recently preferred venue of each pair.
 pub type PreferredVenues = BTreeMap<Symbol, VenueId>;
@@ -63,7 +64,9 @@ impl HotTier {
         let feeds = self.config.feeds.values();
         let venues: Vec<i64> = feeds.filter_map(|feed| feed.report.borrow().delay_us).collect();
         match venues.iter().min_by_key(|off| off.unsigned_abs()) {
-            Some(least) if venues.len() > 1 && least.unsigned_abs() > UNCERTAIN_CLOCK_ERROR_US => {
+            Some(least)
+                if venues.len() > 1 && least.unsigned_abs() > UNCERTAIN_CLOCK_ERROR_US.0 =>
+            {
                 *least
             }
             _ => self.config.session.clock_offset().ms.saturating_mul(1_000),

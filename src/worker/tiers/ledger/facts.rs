@@ -7,6 +7,7 @@ use crate::ingest::model::{Source, Trade};
 use crate::ingest::sequence::TradeIdAndTime;
 use crate::ingest::series;
 use cryptorun_archive::breaks::{BreakCause, Interruption};
+use cryptorun_core::types::market_time::Micros;
 use serde::{Deserialize, Serialize};
 
 const INTERRUPTIONS_MAX: usize = 64;
@@ -82,9 +83,9 @@ impl SourceVenueFacts {
         self.interruptions.iter().cloned().chain(renumbered)
     }
 
-    fn note_interruption(&mut self, cause: BreakCause, at_us: u64, continues: bool) {
+    fn note_interruption(&mut self, cause: BreakCause, at_us: Micros, continues: bool) {
         match self.interruptions.last_mut().filter(|last| continues && last.cause == cause) {
-            Some(last) => last.times_us.end = at_us.saturating_add(1),
+            Some(last) => last.times_us.end = at_us.saturating_add(Micros(1)),
             None => self.interruptions.push(Interruption::at(cause, at_us)),
         }
         self.interruptions.drain(..self.interruptions.len().saturating_sub(INTERRUPTIONS_MAX));

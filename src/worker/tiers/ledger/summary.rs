@@ -3,6 +3,7 @@
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::Source;
 use crate::scope::conflict::Conflict;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
 use serde::{Deserialize, Serialize};
@@ -25,5 +26,5 @@ pub(crate) struct SourceSummary {
     pub available: IdSet,
     pub lost: IdSet,
     /// Id and time of the first and the last trade known to the sender.
-    pub ends: Option<((u64, u64), (u64, u64))>,
+    pub ends: Option<((u64, Micros), (u64, Micros))>,
 }

@@ -1,24 +1,24 @@
 //! The minutes of one source that fetched and imported candles cover.
 
-use crate::ingest::ids::IdSet;
-use crate::ingest::model::IdRange;
+use crate::ingest::ids::MinuteSet;
+use crate::ingest::ids::MinuteSpan;
 use cryptorun_archive::delta::external_spans::ExternalSpan;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::tables::candles::CandleOrigin;
+use cryptorun_core::types::market_time::Micros;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-const MINUTE_US: u64 = 60_000_000;
 /// Bounds the candles of one source that a comparison reads at once.
 const INTERVALS_PER_PIECE: u64 = 2_000;
 
 /// Sets of minutes since 1970. Within a covered span, an interval without a candle had no trades.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct ExternalCover {
-    exact: BTreeMap<(CandleOrigin, Interval), IdSet>,
+    exact: BTreeMap<(CandleOrigin, Interval), MinuteSet>,
     /// The union of each interval's cover with those of the shorter intervals, which can be summed to it. The key
     /// without an origin has both origins.
-    cumulative: BTreeMap<(Option<CandleOrigin>, Interval), IdSet>,
+    cumulative: BTreeMap<(Option<CandleOrigin>, Interval), MinuteSet>,
 }
 
 impl ExternalCover {
@@ -39,12 +39,12 @@ impl ExternalCover {
     }
 
     /// Returns the minutes that candles of `interval` or shorter ones cover, from one origin or from any.
-    pub fn minutes(&self, origin: Option<CandleOrigin>, interval: Interval) -> Option<&IdSet> {
+    pub fn minutes(&self, origin: Option<CandleOrigin>, interval: Interval) -> Option<&MinuteSet> {
         self.cumulative.get(&(origin, interval))
     }
 
     /// Returns the minutes that candles of just this origin and interval cover.
-    pub fn exactly(&self, origin: CandleOrigin, interval: Interval) -> Option<&IdSet> {
+    pub fn exactly(&self, origin: CandleOrigin, interval: Interval) -> Option<&MinuteSet> {
         self.exact.get(&(origin, interval))
     }
 
@@ -53,7 +53,7 @@ impl ExternalCover {
         &self,
         origin: Option<CandleOrigin>,
         interval: Interval,
-        times: &Range<u64>,
+        times: &Range<Micros>,
     ) -> bool {
         self.minutes(origin, interval).is_some_and(|it| it.contains_any(minutes_of(times)))
     }
@@ -63,44 +63,47 @@ impl ExternalCover {
         &self,
         origin: CandleOrigin,
         longest: Interval,
-        times: &Range<u64>,
+        times: &Range<Micros>,
     ) -> Option<Interval> {
         let mut candidates = self.exact.range((origin, Interval::Minute)..=(origin, longest));
         candidates.rfind(|(_, it)| it.contains_all(minutes_of(times))).map(|((_, it), _)| *it)
     }
 
     /// Returns the shortest interval whose last candle boundary up to `at_us` ends a covered span or lies in one.
-    pub fn finest_before(&self, at_us: u64) -> Option<Interval> {
+    pub fn finest_before(&self, at_us: Micros) -> Option<Interval> {
         Interval::ALL.into_iter().find(|interval| {
             let end_us = interval.floor(at_us);
-            let is_covered = |it: &IdSet| it.contains((end_us / MINUTE_US).saturating_sub(1));
+            let is_covered = |it: &MinuteSet| it.contains((end_us.minute()).saturating_sub(1));
             let mut exact = self.exact.iter().filter(|((_, it), _)| it == interval);
             exact.any(|(_, minutes)| is_covered(minutes))
         })
     }
 
     /// Returns the times from the first covered minute to the last.
-    pub fn extent(&self) -> Option<Range<u64>> {
+    pub fn extent(&self) -> Option<Range<Micros>> {
         let all = self.minutes(None, Interval::Week)?;
-        Some(times_of(IdRange { first: all.first()?, last: all.last()? }))
+        Some(times_of(MinuteSpan { first: all.first()?, last: all.last()? }))
     }
 }
 
 /// Returns the minutes since 1970 that overlap `times`. For an empty range, that is the minute that ends with it.
-pub fn minutes_of(times: &Range<u64>) -> IdRange {
-    let last = times.end.saturating_sub(1) / MINUTE_US;
-    IdRange { first: (times.start / MINUTE_US).min(last), last }
+pub fn minutes_of(times: &Range<Micros>) -> MinuteSpan {
+    let last = times.end.saturating_sub(Micros(1)).minute();
+    MinuteSpan { first: (times.start.minute()).min(last), last }
 }
 
-pub fn times_of(minutes: IdRange) -> Range<u64> {
-    minutes.first * MINUTE_US..(minutes.last + 1).saturating_mul(MINUTE_US)
+pub fn times_of(minutes: MinuteSpan) -> Range<Micros> {
+    minutes.first.start()..minutes.last.end()
 }
 
 /// Returns the times of the intervals that lie wholly within `minutes`, in pieces that can be read at once.
-pub fn whole_intervals(minutes: &IdSet, interval: Interval) -> impl Iterator<Item = Range<u64>> {
+pub fn whole_intervals(
+    minutes: &MinuteSet,
+    interval: Interval,
+) -> impl Iterator<Item = Range<Micros>> {
     let length = INTERVALS_PER_PIECE * interval.micros();
     minutes.ranges().map(times_of).flat_map(move |times| {
         let (start, end) = (interval.ceil(times.start), interval.floor(times.end));
-        (start..end).step_by(length as usize).map(move |from| from..end.min(from + length))
+        Micros::steps(start..end, length).map(move |from| from..end.min(from + length))
     })
 }

@@ -11,10 +11,10 @@ fn ids(ranges: &[(u64, u64)]) -> IdSet {
 fn evidence(venue_latest: Option<(u64, u64)>) -> IdEvidence {
     let venue_latest = venue_latest.map(|(id, ms)| Latest {
         last_id: Some(id),
-        to_us: ms * 1000,
+        to_us: Micros(ms * 1000),
         is_halted: false,
     });
-    let times_us = [10, 20, 30, 40].map(|id| (id, id * 1000)).into();
+    let times_us = [10, 20, 30, 40].map(|id| (id, Micros(id * 1000))).into();
     IdEvidence { venue_latest, times_us, ..IdEvidence::default() }
 }
 
@@ -51,7 +51,7 @@ fn first_stored_trades_replace_the_initial_time_of_a_proof() {
 #[test]
 fn proof_without_an_id_ends_at_the_newest_held_trade() {
     let before = SourceProof { proven_to: WallTime(900), ..SourceProof::default() };
-    let newest = Some(TradeIdAndTime { id: 3, at_us: 3_000 });
+    let newest = Some(TradeIdAndTime { id: 3, at_us: Micros(3_000) });
     let proof = evidence(None).extend_proof(before, &ids(&[(1, 3)]), newest, NOW);
     assert_eq!((proof.last_id, proof.proven_to), (None, WallTime(3)));
 }
@@ -65,7 +65,7 @@ fn gaps_in_imported_history_do_not_stop_a_proof() {
 fn candle_is_complete_only_with_both_adjacent_trades_or_a_confirmed_end() {
     let complete = |held: &[(u64, u64)], not_issued: &[(u64, u64)], proven_to| {
         let candle = IdRange { first: 10, last: 20 };
-        is_complete(candle, 60_000, &ids(held), &ids(not_issued), WallTime(proven_to))
+        is_complete(candle, Micros(60_000), &ids(held), &ids(not_issued), WallTime(proven_to))
     };
     assert!(complete(&[(9, 21)], &[], 0) && complete(&[(9, 20)], &[], 60));
     assert!(!complete(&[(9, 20)], &[], 59) && !complete(&[(10, 21)], &[], 60));
@@ -76,10 +76,10 @@ fn candle_is_complete_only_with_both_adjacent_trades_or_a_confirmed_end() {
 
 #[test]
 fn minutes_awaiting_a_rebuild_are_not_proven() {
-    let minutes = |first: u64, end: u64| first * 60_000_000..end * 60_000_000;
-    let timeline = Timeline::new(None, minutes(90, 90).start, u64::MAX, false);
+    let minutes = |first: u64, end: u64| Micros::mins(first)..Micros::mins(end);
+    let timeline = Timeline::new(None, Micros::mins(90), Micros::MAX, false);
     assert_eq!(timeline.verdict(minutes(10, 80), true).doubt(), None);
-    let timeline = timeline.with_minutes_awaiting_rebuild(Some(&ids(&[(20, 100)])));
+    let timeline = timeline.with_minutes_awaiting_rebuild(Some(&ids(&[(20, 100)]).cast()));
     assert_eq!(timeline.verdict(minutes(10, 80), true).doubt(), Some(UnprovenReason::Repairing));
     // The minutes that await a rebuild affect neither the time before them nor the period of live recording.
     assert_eq!(
@@ -92,8 +92,10 @@ fn minutes_awaiting_a_rebuild_are_not_proven() {
 fn age_does_not_count_withheld_minutes_at_the_end() {
     let proof = SourceProof { proven_to: WallTime(330_000), ..SourceProof::default() };
     let proven_to = |minutes: &[u64]| {
-        let withheld = minutes.iter().map(|minute| minute * 60_000_000);
-        Timeline::new(Some(proof), 0, 0, false).with_withheld_minutes(withheld).proven_to()
+        let withheld = minutes.iter().map(|minute| Micros::mins(*minute));
+        Timeline::new(Some(proof), Micros::ZERO, Micros::ZERO, false)
+            .with_withheld_minutes(withheld)
+            .proven_to()
     };
     assert_eq!(proven_to(&[1, 6]), Some(proof.proven_to));
     assert_eq!(proven_to(&[4, 5, 6, 1]), Some(WallTime(240_000)));

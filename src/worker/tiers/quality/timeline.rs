@@ -3,17 +3,19 @@
 
 use super::{ExternalCover, IdEvidence, minutes_of, times_of};
 use crate::ingest::ids::IdSet;
+use crate::ingest::ids::MinuteSet;
+use crate::ingest::ids::MinuteSpan;
 use crate::ingest::model::IdRange;
 use crate::storage::fenced_log::proofs::SourceProof;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::tables::candles::CandleOrigin;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::{DataEvidence, DataVerdict, UnprovenReason};
 use cryptorun_core::types::time::{Millis, WallTime};
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-const MINUTE_US: u64 = 60_000_000;
 /// A source is overdue if the time up to which it is known to be complete is older than this, plus an allowance per
 /// pair. A healthy venue with few pairs never reaches this age.
 const OVERDUE_AFTER: Millis = Millis::secs(30);
@@ -21,18 +23,18 @@ const OVERDUE_AFTER: Millis = Millis::secs(30);
 /// takes a request, and all pairs share the venue's limit of about four requests a second.
 const OVERDUE_PER_PAIR_MS: u64 = 400;
 /// Maximum gap between imported files without ids, or before the first live trade, that still counts as continuous.
-const IMPORT_GAP_MAX_US: u64 = 15 * MINUTE_US;
+const IMPORT_GAP_MAX_US: Micros = Micros::mins(15);
 
 /// A range of trade ids that a replica lacks between two ids that it has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hole {
     pub ids: IdRange,
     /// The time range in which the missing trades may have happened.
-    pub times: Range<u64>,
+    pub times: Range<Micros>,
 }
 
 /// Sets of minutes in which the ids of imported trades prove nothing, each with the reason.
-pub type ImportDoubts = Vec<(IdSet, UnprovenReason)>;
+pub type ImportDoubts = Vec<(MinuteSet, UnprovenReason)>;
 
 /// The facts that a timeline needs if its proof continues after open holes.
 #[derive(Clone, Copy, Debug)]
@@ -40,7 +42,7 @@ pub struct Bridge {
     /// The time at which the holder's own proof waits for the first hole.
     pub stored_to: WallTime,
     /// The start of the newest candle, which that proof cannot mark as complete.
-    pub newest_us: u64,
+    pub newest_us: Micros,
 }
 
 #[derive(Clone, Debug)]
@@ -48,16 +50,16 @@ pub struct Timeline {
     /// How far the source is known to be complete, or `None` if the scope's writer does not follow the source.
     pub proof: Option<SourceProof>,
     /// The time from which live trades were recorded.
-    live_from_us: u64,
+    live_from_us: Micros,
     /// The time ranges since live recording began in which trades may be missing, each with the reason. The first entry
     /// is the open-ended range after the time up to which the data is known to be complete.
-    unproven_ranges: Vec<(Range<u64>, UnprovenReason)>,
+    unproven_ranges: Vec<(Range<Micros>, UnprovenReason)>,
     /// The time ranges of imported files without trade ids, before the live period.
-    imported_ranges: Vec<Range<u64>>,
+    imported_ranges: Vec<Range<Micros>>,
     /// The minutes, since 1970, whose candles do not reflect an import or a revert yet.
-    minutes_awaiting_rebuild: IdSet,
+    minutes_awaiting_rebuild: MinuteSet,
     /// Data before this time has expired.
-    expired_before_us: u64,
+    expired_before_us: Micros,
     pub import_doubts: ImportDoubts,
     /// Set if `proof` continues after holes that the venue's candles cover.
     bridge: Option<Bridge>,
@@ -74,14 +76,14 @@ pub fn overdue_after(pairs: usize) -> Millis {
 }
 
 /// Returns the times that a boundary has passed between two values, including the moments on both sides.
-pub fn times_between((a, b): (u64, u64)) -> Option<Range<u64>> {
-    (a != b).then(|| a.min(b).saturating_sub(1)..a.max(b).saturating_add(1))
+pub fn times_between((a, b): (Micros, Micros)) -> Option<Range<Micros>> {
+    (a != b).then(|| a.min(b).saturating_sub(Micros(1))..a.max(b).saturating_add(Micros(1)))
 }
 
 impl Timeline {
     /// Returns the timeline of a source that was never recorded live.
     pub fn without_live_record() -> Self {
-        Self { unproven_ranges: Vec::new(), ..Self::new(None, u64::MAX, 0, false) }
+        Self { unproven_ranges: Vec::new(), ..Self::new(None, Micros::MAX, Micros::ZERO, false) }
     }
 
     /// Returns a timeline in which trades may be missing only after both the time in `proof` and `linked_to_us`. Before
@@ -89,8 +91,8 @@ impl Timeline {
     /// gap therefore does not put all later data in doubt.
     pub fn new(
         proof: Option<SourceProof>,
-        live_from_us: u64,
-        linked_to_us: u64,
+        live_from_us: Micros,
+        linked_to_us: Micros,
         is_overdue: bool,
     ) -> Self {
         let (proven_to, reason) = match proof {
@@ -98,8 +100,7 @@ impl Timeline {
             Some(proof) => (proof.proven_to, UnprovenReason::Unconfirmed),
             None => (WallTime(0), UnprovenReason::NotRecorded),
         };
-        let unproven_ranges =
-            vec![(linked_to_us.max(proven_to.0.saturating_mul(1000))..u64::MAX, reason)];
+        let unproven_ranges = vec![(linked_to_us.max(proven_to.micros())..Micros::MAX, reason)];
         let (imported_ranges, minutes_awaiting_rebuild, expired_before_us) = Default::default();
         Self {
             proof,
@@ -119,9 +120,9 @@ impl Timeline {
     /// `continues` says that another tier has the earlier data.
     #[must_use]
     pub fn with_expired(mut self, before: WallTime, continues: bool) -> Self {
-        self.expired_before_us = before.0.saturating_mul(1000);
+        self.expired_before_us = before.micros();
         if !continues && before.0 > 0 {
-            let boundary = self.expired_before_us - 1..self.expired_before_us;
+            let boundary = self.expired_before_us - Micros(1)..self.expired_before_us;
             self.unproven_ranges.push((boundary, UnprovenReason::Expired));
         }
         self
@@ -130,7 +131,7 @@ impl Timeline {
     /// Adds the minutes whose candles must still be rebuilt from imported trades. Those trades are stored, so an
     /// adjacent candle may be complete although its neighbour is missing. Call this before [`Self::with_holes`].
     #[must_use]
-    pub fn with_minutes_awaiting_rebuild(self, minutes: Option<&IdSet>) -> Self {
+    pub fn with_minutes_awaiting_rebuild(self, minutes: Option<&MinuteSet>) -> Self {
         Self { minutes_awaiting_rebuild: minutes.cloned().unwrap_or_default(), ..self }
     }
 
@@ -162,30 +163,30 @@ impl Timeline {
     /// Marks minutes as missing data because their candles are not served: the candles are damaged, or were written
     /// while the writer's clock was too far off.
     #[must_use]
-    pub fn with_withheld_minutes(mut self, opens_us: impl IntoIterator<Item = u64>) -> Self {
-        let minutes = opens_us.into_iter().map(|at_us| at_us..at_us + MINUTE_US);
+    pub fn with_withheld_minutes(mut self, opens_us: impl IntoIterator<Item = Micros>) -> Self {
+        let minutes = opens_us.into_iter().map(|at_us| at_us..at_us + Micros::MINUTE);
         self.unproven_ranges.extend(minutes.map(|minute| (minute, UnprovenReason::Withheld)));
         self
     }
 
     /// Marks the minutes whose candles differ from this region's trades.
     #[must_use]
-    pub fn with_disputed_minutes(mut self, opens_us: impl IntoIterator<Item = u64>) -> Self {
-        let minutes = opens_us.into_iter().map(|at_us| at_us..at_us + MINUTE_US);
+    pub fn with_disputed_minutes(mut self, opens_us: impl IntoIterator<Item = Micros>) -> Self {
+        let minutes = opens_us.into_iter().map(|at_us| at_us..at_us + Micros::MINUTE);
         self.unproven_ranges.extend(minutes.map(|minute| (minute, UnprovenReason::Disputed)));
         self
     }
 
     /// Adds the times of imported files without trade ids, in ascending order.
     #[must_use]
-    pub fn with_imported(mut self, files: impl IntoIterator<Item = Range<u64>>) -> Self {
-        let live = self.live_from_us.saturating_sub(MINUTE_US)..u64::MAX;
+    pub fn with_imported(mut self, files: impl IntoIterator<Item = Range<Micros>>) -> Self {
+        let live = self.live_from_us.saturating_sub(Micros::MINUTE)..Micros::MAX;
         for times in files.into_iter().chain([live]) {
             match self.imported_ranges.last_mut() {
                 Some(last) if times.start <= last.end.saturating_add(IMPORT_GAP_MAX_US) => {
                     last.end = last.end.max(times.end)
                 }
-                _ if times.end == u64::MAX => {}
+                _ if times.end == Micros::MAX => {}
                 _ => self.imported_ranges.push(times),
             }
         }
@@ -214,31 +215,31 @@ impl Timeline {
     /// Returns the end of the venue's last stored candle.
     pub fn fetched_to(&self) -> Option<WallTime> {
         let minute = self.external()?.minutes(Some(CandleOrigin::Venue), Interval::Week)?.last()?;
-        Some(WallTime((minute + 1) * MINUTE_US / 1000))
+        Some(minute.end().wall())
     }
 
-    pub fn live_from_us(&self) -> u64 {
+    pub fn live_from_us(&self) -> Micros {
         self.live_from_us
     }
 
     /// Returns the time up to which the live recording is known to have every trade, or `None` if the source was never
     /// recorded live. Withheld minutes at the end do not count, because readers do not get their trades.
     pub fn proven_to(&self) -> Option<WallTime> {
-        let first_unproven =
-            self.unproven_ranges.first().map(|(times, _)| WallTime(times.start / 1000));
+        let first_unproven = self.unproven_ranges.first().map(|(times, _)| times.start.wall());
         let Some(proof) = self.proof else { return first_unproven };
         let withheld =
             self.unproven_ranges.iter().filter(|(_, reason)| *reason == UnprovenReason::Withheld);
         let mut minutes: Vec<_> =
-            withheld.map(|(times, _)| times.start / 1000..times.end / 1000).collect();
+            withheld.map(|(times, _)| times.start.wall()..times.end.wall()).collect();
         minutes.sort_unstable_by_key(|it| std::cmp::Reverse(it.start));
-        let back = |to: u64, it: &Range<u64>| if to <= it.end { to.min(it.start) } else { to };
-        Some(WallTime(minutes.iter().fold(proof.proven_to.0, back)))
+        let back =
+            |to: WallTime, it: &Range<WallTime>| if to <= it.end { to.min(it.start) } else { to };
+        Some(minutes.iter().fold(proof.proven_to, back))
     }
 
     /// Returns the time of the proof for a reader of `interval` during `times`. An open hole holds it back, unless the
     /// venue's candles give that reader all that it asks for.
-    pub fn proof_time_for(&self, interval: Interval, times: &Range<u64>) -> Option<WallTime> {
+    pub fn proof_time_for(&self, interval: Interval, times: &Range<Micros>) -> Option<WallTime> {
         let meets_hole = |_: &Bridge| {
             self.verdict_at(interval, times.clone(), false) >= UnprovenReason::Repairing.into()
         };
@@ -247,15 +248,15 @@ impl Timeline {
 
     /// Returns the most severe reason why live trades may be missing in `times`, if there is any. For an empty range,
     /// the instant at its start is checked.
-    pub fn live_unproven_reason(&self, times: &Range<u64>) -> Option<UnprovenReason> {
+    pub fn live_unproven_reason(&self, times: &Range<Micros>) -> Option<UnprovenReason> {
         self.overlapping_unproven_ranges(times).map(|(_, reason)| *reason).max()
     }
 
     /// Judges the trades in `times`. Before live recording began, only a candle whose `complete` flag is set shows that
     /// no trade is missing. Set `is_linked` if such a candle covers or adjoins the range.
-    pub fn verdict(&self, times: Range<u64>, is_linked: bool) -> DataVerdict {
+    pub fn verdict(&self, times: Range<Micros>, is_linked: bool) -> DataVerdict {
         let earlier = times.start..times.end.min(self.live_from_us);
-        let is_within = |it: &Range<u64>| it.start <= times.start && times.end <= it.end;
+        let is_within = |it: &Range<Micros>| it.start <= times.start && times.end <= it.end;
         let verdict = match () {
             () if times.start >= self.live_from_us => DataVerdict::Proven(DataEvidence::TradeIds),
             () if self.awaits_rebuild(&earlier) => UnprovenReason::Repairing.into(),
@@ -269,7 +270,7 @@ impl Timeline {
     }
 
     /// Returns why the imported trades in `times` are not what their ids claim.
-    pub fn import_doubt(&self, times: &Range<u64>) -> Option<UnprovenReason> {
+    pub fn import_doubt(&self, times: &Range<Micros>) -> Option<UnprovenReason> {
         let doubts = self.import_doubts.iter().filter(|it| it.0.contains_any(minutes_of(times)));
         doubts.map(|it| it.1).max()
     }
@@ -279,7 +280,7 @@ impl Timeline {
     pub fn verdict_at(
         &self,
         interval: Interval,
-        times: Range<u64>,
+        times: Range<Micros>,
         is_linked: bool,
     ) -> DataVerdict {
         let by_trades = self.verdict(times.clone(), is_linked);
@@ -308,7 +309,7 @@ impl Timeline {
     /// timeline [accounts for](Self::accounts_for) the candle.
     pub fn candle_verdict(
         &self,
-        times: Range<u64>,
+        times: Range<Micros>,
         is_closed: bool,
         is_linked: bool,
     ) -> DataVerdict {
@@ -322,25 +323,25 @@ impl Timeline {
 
     /// Returns whether the minute at `open_us` was recorded live, and this timeline knows why its candle may not be stored
     /// as complete.
-    pub fn accounts_for(&self, open_us: u64) -> bool {
+    pub fn accounts_for(&self, open_us: Micros) -> bool {
         open_us >= self.live_from_us
-            && (self.live_unproven_reason(&(open_us..open_us + MINUTE_US)).is_some()
+            && (self.live_unproven_reason(&(open_us..open_us + Micros::MINUTE)).is_some()
                 || self.bridge.is_some_and(|it| it.newest_us == open_us))
     }
 
     /// Moves `at_us` back to a minute boundary before any range whose data is temporarily unavailable, if `at_us` is
     /// inside or at the end of such a range. Otherwise returns `at_us` unchanged.
-    pub fn last_time_with_known_data(&self, mut at_us: u64) -> u64 {
+    pub fn last_time_with_known_data(&self, mut at_us: Micros) -> Micros {
         let is_temporary =
             |reason: UnprovenReason| reason.voids_values() && reason != UnprovenReason::Lost;
         loop {
-            let moment = at_us.saturating_sub(1)..at_us;
+            let moment = at_us.saturating_sub(Micros(1))..at_us;
             if self.external().is_some_and(|it| it.overlaps(None, Interval::Week, &moment)) {
                 return at_us;
             }
             let unknown = self.overlapping_unproven_ranges(&moment).filter(|it| is_temporary(it.1));
             match unknown.map(|it| it.0.start).min() {
-                Some(start) if start >= self.live_from_us => at_us = start - start % MINUTE_US,
+                Some(start) if start >= self.live_from_us => at_us = start.floor(Micros::MINUTE),
                 _ => return at_us,
             }
         }
@@ -348,14 +349,14 @@ impl Timeline {
 
     /// Returns the open times of the minutes in `times` whose candles are not served, because they are damaged or were
     /// written with an untrusted clock.
-    pub fn withheld_minutes(&self, times: &Range<u64>) -> impl Iterator<Item = u64> {
+    pub fn withheld_minutes(&self, times: &Range<Micros>) -> impl Iterator<Item = Micros> {
         self.overlapping_unproven_ranges(times)
             .filter(|it| it.1 == UnprovenReason::Withheld)
             .map(|it| it.0.start)
     }
 
     /// Returns the times whose candles may have another verdict or origin than with `earlier`.
-    pub fn changes_since(&self, earlier: &Self) -> Vec<Range<u64>> {
+    pub fn changes_since(&self, earlier: &Self) -> Vec<Range<Micros>> {
         // No field is left out, so that a new one must be considered here.
         let Self {
             proof: _,
@@ -378,8 +379,10 @@ impl Timeline {
             BTreeSet::from_iter(all.iter().map(|(times, reason)| (times.start, times.end, *reason)))
         });
         let ranges = now.symmetric_difference(&before).map(|it| it.0..it.1);
-        let bridges =
-            bridge.iter().chain(&earlier.bridge).map(|it| it.newest_us..it.newest_us + MINUTE_US);
+        let bridges = bridge
+            .iter()
+            .chain(&earlier.bridge)
+            .map(|it| it.newest_us..it.newest_us + Micros::MINUTE);
         let moved = [
             (*live_from_us, earlier.live_from_us),
             (*expired_before_us, earlier.expired_before_us),
@@ -388,20 +391,21 @@ impl Timeline {
         ranges
             .chain(bridges)
             .chain(moved)
-            .chain((!is_history_same).then_some(0..u64::MAX))
+            .chain((!is_history_same).then_some(Micros::ZERO..Micros::MAX))
             .collect()
     }
 
-    fn awaits_rebuild(&self, times: &Range<u64>) -> bool {
-        let first = times.start / MINUTE_US;
-        let minutes = IdRange { first, last: first.max(times.end.saturating_sub(1) / MINUTE_US) };
+    fn awaits_rebuild(&self, times: &Range<Micros>) -> bool {
+        let first = times.start.minute();
+        let minutes =
+            MinuteSpan { first, last: first.max(times.end.saturating_sub(Micros(1)).minute()) };
         self.minutes_awaiting_rebuild.contains_any(minutes)
     }
 
     fn overlapping_unproven_ranges(
         &self,
-        times: &Range<u64>,
-    ) -> impl Iterator<Item = &(Range<u64>, UnprovenReason)> {
+        times: &Range<Micros>,
+    ) -> impl Iterator<Item = &(Range<Micros>, UnprovenReason)> {
         self.unproven_ranges
             .iter()
             .filter(|(span, _)| span.start < times.end && span.end > times.start)

@@ -12,6 +12,7 @@ use crate::storage::fenced_log::record::{
 };
 use crate::tiers::warm::candle::{Candle, CandleState};
 use cryptorun_client::session::state::ClockState;
+use cryptorun_core::types::market_time::Micros;
 
 /// Maximum ranges of missing ids encoded per candle. A working feed never comes close.
 const HOLES_MAX: usize = 65_535;
@@ -79,8 +80,8 @@ fn write_row(out: &mut Vec<u8>, row: &Candle) {
     out.push(row.source.venue.code());
     out.push(u8::try_from(symbol.len()).unwrap_or(0)); // A symbol is at most `Symbol::LEN_MAX` bytes long, so its length fits in one byte.
     out.extend(symbol);
-    out.extend(row.interval_us.to_le_bytes());
-    out.extend(row.open_us.to_le_bytes());
+    out.extend(row.interval_us.0.to_le_bytes());
+    out.extend(row.open_us.0.to_le_bytes());
     out.extend([row.price_scale, row.qty_scale]);
     for price in [row.open, row.high, row.low, row.close] {
         out.extend(price.to_le_bytes());
@@ -135,7 +136,8 @@ fn read_row(reader: &mut FieldReader<'_>) -> Result<Candle, RecordError> {
         .ok()
         .and_then(|text| Symbol::parse_exact(text).ok())
         .ok_or(RecordError::Malformed { field: "symbol" })?;
-    let (interval_us, open_us) = (reader.u64("interval")?, reader.u64("open time")?);
+    let (interval_us, open_us) =
+        (Micros(reader.u64("interval")?), Micros(reader.u64("open time")?));
     let (price_scale, qty_scale) = (reader.u8("scale")?, reader.u8("scale")?);
     let mut price = || Ok(i64::from_le_bytes(reader.array("price")?));
     let (open, high, low, close) = (price()?, price()?, price()?, price()?);
@@ -201,8 +203,8 @@ pub(crate) mod tests {
     pub(crate) fn row(symbol: &str, minute: u64, close: i64) -> Candle {
         Candle {
             source: Source { venue: VenueId::Kraken, symbol: symbol.parse().unwrap() },
-            interval_us: 60_000_000,
-            open_us: minute * 60_000_000,
+            interval_us: Micros::MINUTE,
+            open_us: Micros(minute * 60_000_000),
             price_scale: 1,
             qty_scale: 8,
             open: 10,

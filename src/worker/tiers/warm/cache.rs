@@ -6,6 +6,7 @@
 use crate::ingest::model::Source;
 use crate::storage::fenced_log::sqlite::RowObserver;
 use crate::tiers::warm::candle::Candle;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::token::Token;
 use cryptorun_platform::lock;
@@ -54,15 +55,15 @@ struct CacheState {
 
 struct Series {
     /// Every candle that opens at or after this time is cached.
-    from_us: u64,
-    candles: BTreeMap<u64, Candle>,
+    from_us: Micros,
+    candles: BTreeMap<Micros, Candle>,
     /// The sequence number of the last lookup of this source, for LRU eviction.
     last_read: u64,
 }
 
 impl Series {
     /// Returns the latest `limit` candles that open in `times`, if all of them are cached.
-    fn latest(&self, times: &Range<u64>, limit: usize) -> Option<Vec<Candle>> {
+    fn latest(&self, times: &Range<Micros>, limit: usize) -> Option<Vec<Candle>> {
         if times.is_empty() {
             return Some(Vec::new());
         }
@@ -77,7 +78,8 @@ impl Series {
             self.candles.insert(candle.open_us, candle.clone());
         }
         while self.candles.len() > CANDLES_PER_SOURCE_MAX {
-            self.from_us = self.candles.pop_first().map_or(0, |(open_us, _)| open_us + 1);
+            self.from_us =
+                self.candles.pop_first().map_or(Micros::ZERO, |(open_us, _)| open_us + Micros(1));
         }
     }
 }
@@ -87,7 +89,7 @@ impl CandleCache {
     pub fn latest(
         &self,
         source: &Source,
-        times: &Range<u64>,
+        times: &Range<Micros>,
         limit: usize,
     ) -> Option<(Vec<Candle>, Position)> {
         let mut cached = lock(&self.0);
@@ -104,7 +106,8 @@ impl CandleCache {
     /// Caches a source's newest [`CANDLES_PER_SOURCE_MAX`] candles, or all if it has fewer. Requires the store's lock.
     pub fn fill(&self, source: &Source, newest: &[Candle], at: Position) {
         let Some(first) = newest.first() else { return };
-        let from_us = if newest.len() < CANDLES_PER_SOURCE_MAX { 0 } else { first.open_us };
+        let from_us =
+            if newest.len() < CANDLES_PER_SOURCE_MAX { Micros::ZERO } else { first.open_us };
         let candles = newest.iter().map(|candle| (candle.open_us, candle.clone())).collect();
         let mut cached = lock(&self.0);
         cached.at = at;
@@ -194,8 +197,6 @@ mod tests {
     use cryptorun_platform::spawn::{Spawn, TokioSpawn};
     use proptest::prelude::*;
 
-    const MINUTE: u64 = 60_000_000;
-
     fn in_memory() -> CandleStoreHandle {
         CandleStoreHandle::open(&(Arc::new(TokioSpawn) as Arc<dyn Spawn>), None).unwrap()
     }
@@ -250,7 +251,7 @@ mod tests {
                         }
                         Operation::Read { symbol, from, to, limit } => {
                             let source = row(symbols[symbol], 0, 0).source;
-                            let times = from * MINUTE..to * MINUTE;
+                            let times = Micros::mins(from)..Micros::mins(to);
                             let found = candles.latest(&source, times.clone(), limit).await.unwrap();
                             let stored = candles.query(move |store| {
                                 let rows = store.candles_latest(&source, times.start, times.end, limit)?;
@@ -271,7 +272,7 @@ mod tests {
         let mut end = Position::START;
         for minute in 0..10 {
             end = put(&candles, end, vec![row("BTC/USD", minute, 5)]);
-            let found = candles.latest(&source, 0..u64::MAX, 500).await.unwrap();
+            let found = candles.latest(&source, Micros::ZERO..Micros::MAX, 500).await.unwrap();
             assert_eq!((found.rows.len() as u64, found.at), (minute + 1, end));
         }
         let expected = CacheStats { lookups: 10, hits: 9 };

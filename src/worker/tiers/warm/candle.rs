@@ -18,6 +18,7 @@ use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Side, Source, Trade};
 use crate::tiers::quality;
 use cryptorun_client::session::state::ClockState;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -37,9 +38,9 @@ pub enum CandleState {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Candle {
     pub source: Source,
-    pub interval_us: u64,
+    pub interval_us: Micros,
     /// The candle covers `open_us..open_us + interval_us`.
-    pub open_us: u64,
+    pub open_us: Micros,
     pub price_scale: u8,
     pub qty_scale: u8,
     pub open: i64,
@@ -93,7 +94,7 @@ pub enum ApplyOutcome {
     Duplicate,
     /// The trade's candle is no longer in memory. Nothing changed; the caller must revise the stored candle.
     Evicted {
-        open_us: u64,
+        open_us: Micros,
     },
 }
 
@@ -117,8 +118,8 @@ pub enum SeedError {
 
 #[derive(Debug)]
 pub struct Aggregator {
-    interval_us: u64,
-    lateness_us: u64,
+    interval_us: Micros,
+    lateness_us: Micros,
     closed_candles_kept: usize,
     series: BTreeMap<Source, Series>,
 }
@@ -131,17 +132,17 @@ struct Series {
     proven_to: WallTime,
     /// The open time of the newest candle at the last call to `drain`. No later trade follows that candle, so only its
     /// `complete` flag depends on `proven_to` instead of on the next trade id.
-    newest_us: Option<u64>,
+    newest_us: Option<Micros>,
     /// The `complete` flag of the candles from this time on must be recomputed, because a neighbouring candle has
     /// changed.
-    recheck_from_us: Option<u64>,
-    watermark_us: u64,
+    recheck_from_us: Option<Micros>,
+    watermark_us: Micros,
     /// The open time of the newest closed candle that was loaded. Earlier intervals have closed too, which the watermark
     /// does not show just after a start.
-    closed_before_us: u64,
+    closed_before_us: Micros,
     /// Candles that open before this time are only in the store.
-    floor_us: u64,
-    buckets: BTreeMap<u64, Bucket>,
+    floor_us: Micros,
+    buckets: BTreeMap<Micros, Bucket>,
 }
 
 #[derive(Debug)]
@@ -157,8 +158,8 @@ struct Bucket {
 impl Aggregator {
     pub fn new(settings: CandleSettings) -> Self {
         Self {
-            interval_us: micros(settings.interval).max(1),
-            lateness_us: micros(settings.lateness),
+            interval_us: Micros::from(settings.interval).max(Micros(1)),
+            lateness_us: Micros::from(settings.lateness),
             closed_candles_kept: settings.closed_candles_kept.max(1),
             series: BTreeMap::new(),
         }
@@ -193,7 +194,7 @@ impl Aggregator {
             let series = self.series.entry(source).or_default();
             if series.counted_ids.is_empty() {
                 series.floor_us =
-                    candles.iter().map(|(candle, _)| candle.open_us).min().unwrap_or(0);
+                    candles.iter().map(|(candle, _)| candle.open_us).min().unwrap_or(Micros::ZERO);
             } // If the series already has trades, an evicted candle is being reloaded, and `floor_us` must not change.
             for (candle, ids) in candles {
                 series.counted_ids.insert_all(&ids);
@@ -273,7 +274,7 @@ impl Aggregator {
     pub fn set_proof(&mut self, source: &Source, not_issued: IdSet, proven_to: WallTime) {
         let Some(series) = self.series.get_mut(source) else { return };
         if series.not_issued != not_issued {
-            series.recheck(0);
+            series.recheck(Micros::ZERO);
         }
         (series.not_issued, series.proven_to) = (not_issued, proven_to);
     }
@@ -287,18 +288,18 @@ impl Aggregator {
     pub fn extend_ids(&mut self, source: &Source, ids: &IdSet) -> IdSet {
         let series = self.series.entry(source.clone()).or_default();
         series.counted_ids.insert_all(ids);
-        series.recheck(0);
+        series.recheck(Micros::ZERO);
         series.counted_ids.clone()
     }
 
     /// Marks a candle to be emitted by the next drain. Returns whether the candle is in memory.
-    pub fn mark_dirty(&mut self, source: &Source, open_us: u64) -> bool {
+    pub fn mark_dirty(&mut self, source: &Source, open_us: Micros) -> bool {
         let bucket = self.series.get_mut(source).and_then(|it| it.buckets.get_mut(&open_us));
         bucket.map(|bucket| bucket.dirty = true).is_some()
     }
 
     /// Advances a source's watermark, which never moves back, and closes the candles that it has passed.
-    pub fn advance_watermark(&mut self, source: &Source, at_us: u64) {
+    pub fn advance_watermark(&mut self, source: &Source, at_us: Micros) {
         let series = self.series.entry(source.clone()).or_default();
         series.watermark_us = series.watermark_us.max(at_us);
         let span = self.interval_us.saturating_add(self.lateness_us);
@@ -351,7 +352,7 @@ impl Aggregator {
     }
 
     /// Returns a candle's current state, if it is in memory.
-    pub fn current(&self, source: &Source, open_us: u64) -> Option<Candle> {
+    pub fn current(&self, source: &Source, open_us: Micros) -> Option<Candle> {
         let bucket = self.series.get(source)?.buckets.get(&open_us)?;
         let holes = bucket.ids.missing_in(bucket.candle.id_span());
         Some(Candle { holes, ..bucket.candle.clone() })
@@ -368,7 +369,7 @@ impl Aggregator {
             return Ok(Some(candle));
         }
         series.counted_ids.insert_all(&ids);
-        series.recheck_from_us = Some(0);
+        series.recheck_from_us = Some(Micros::ZERO);
         let closes_at = open_us.saturating_add(self.interval_us).saturating_add(self.lateness_us);
         let closed = series.watermark_us >= closes_at || open_us < series.closed_before_us;
         let state = if closed { CandleState::Closed } else { CandleState::Open };
@@ -379,13 +380,13 @@ impl Aggregator {
         Ok(None)
     }
 
-    pub fn watermark(&self, source: &Source) -> Option<u64> {
-        self.series.get(source).map(|series| series.watermark_us).filter(|at| *at > 0)
+    pub fn watermark(&self, source: &Source) -> Option<Micros> {
+        self.series.get(source).map(|series| series.watermark_us).filter(|at| *at > Micros::ZERO)
     }
 }
 
 impl Series {
-    fn recheck(&mut self, open_us: u64) {
+    fn recheck(&mut self, open_us: Micros) {
         self.recheck_from_us = Some(self.recheck_from_us.map_or(open_us, |from| from.min(open_us)));
     }
 
@@ -416,7 +417,7 @@ impl Series {
     }
 
     /// Evicts the oldest closed and drained candles beyond `keep`.
-    fn evict_oldest(&mut self, keep: usize, interval_us: u64) {
+    fn evict_oldest(&mut self, keep: usize, interval_us: Micros) {
         while self.buckets.len() > keep {
             let Some(oldest) = self.buckets.first_entry() else { return };
             if oldest.get().dirty || !oldest.get().was_seen_closed {
@@ -434,12 +435,12 @@ impl Candle {
         IdSet::span(self.first_trade_id, self.last_trade_id).without(&self.holes.clone().into())
     }
 
-    pub(super) fn end_us(&self) -> u64 {
+    pub(super) fn end_us(&self) -> Micros {
         self.open_us.saturating_add(self.interval_us)
     }
 
     /// Returns the source and open time, which identify the candle within a scope.
-    pub(super) fn key(&self) -> (Source, u64) {
+    pub(super) fn key(&self) -> (Source, Micros) {
         (self.source.clone(), self.open_us)
     }
 
@@ -465,7 +466,7 @@ impl Candle {
     pub fn with_trades(
         base: Option<Self>,
         trades: &[Trade],
-        interval_us: u64,
+        interval_us: Micros,
     ) -> Result<Option<Self>, ApplyError> {
         let (mut ids, mut candle) = (base.as_ref().map(Self::ids).unwrap_or_default(), base);
         for trade in trades.iter().filter(|trade| ids.insert(trade.id)).collect::<Vec<_>>() {
@@ -500,7 +501,7 @@ impl Candle {
         IdRange { first: self.first_trade_id, last: self.last_trade_id }
     }
 
-    fn begin(trade: &Trade, interval_us: u64) -> Result<Self, ApplyError> {
+    fn begin(trade: &Trade, interval_us: Micros) -> Result<Self, ApplyError> {
         let mut candle = Self {
             source: trade.source.clone(),
             interval_us,
@@ -528,10 +529,10 @@ impl Candle {
     }
 
     /// Returns the candle's trade ids, after checking that it is a consistent candle of `interval_us`.
-    pub(super) fn checked_ids(&self, interval_us: u64) -> Result<IdSet, SeedError> {
+    pub(super) fn checked_ids(&self, interval_us: Micros) -> Result<IdSet, SeedError> {
         let malformed = |what| Err(SeedError::Malformed { name: describe_candle(self), what });
         let (id_span, is_aligned) = (self.id_span(), self.open_us.is_multiple_of(interval_us));
-        if interval_us == 0 || self.interval_us != interval_us || !is_aligned {
+        if interval_us == Micros::ZERO || self.interval_us != interval_us || !is_aligned {
             return malformed("another interval");
         }
         if id_span.first > id_span.last {
@@ -608,10 +609,6 @@ impl Candle {
 
 fn to_i64(number: i128) -> Option<i64> {
     i64::try_from(number).ok()
-}
-
-fn micros(duration: Duration) -> u64 {
-    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
 fn describe_candle(candle: &Candle) -> String {

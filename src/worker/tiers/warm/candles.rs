@@ -14,6 +14,7 @@ use crate::tiers::warm::extent::Extents;
 use crate::tiers::warm::isolated_rows::IsolatedRows;
 use crate::tiers::warm::store::{CandleDigest, CandleStore, CandleTable};
 use cryptorun_client::session::state::ClockState;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Position;
 use cryptorun_platform::spawn::Spawn;
 use cryptorun_platform::{boxed, lock};
@@ -98,8 +99,8 @@ impl CandleStoreHandle {
         mut rows: Vec<Candle>,
         source: &Source,
         not_issued: &IdSet,
-        times: Range<u64>,
-    ) -> (Vec<Candle>, Vec<u64>) {
+        times: Range<Micros>,
+    ) -> (Vec<Candle>, Vec<Micros>) {
         let mut held: IdSet = rows.iter().flat_map(|row| Vec::from(row.ids())).collect();
         let (lowest, highest) = (held.first().unwrap_or(0), held.last().unwrap_or(0));
         held.insert_all(not_issued);
@@ -120,7 +121,7 @@ impl CandleStoreHandle {
     pub async fn latest(
         &self,
         source: &Source,
-        times: Range<u64>,
+        times: Range<Micros>,
         limit: usize,
     ) -> Result<CandlesAtPosition, StoreError> {
         if let Some((rows, at)) = self.cache().latest(source, &times, limit) {
@@ -130,10 +131,17 @@ impl CandleStoreHandle {
         self.query(move |store| {
             let at = store.position();
             if !store.observer().cache.has(&source) {
-                let newest =
-                    store.candles_latest(&source, 0, u64::MAX, cache::CANDLES_PER_SOURCE_MAX)?;
-                let is_intact =
-                    store.observer().damage.open_times(&source, &(0..u64::MAX)).is_empty();
+                let newest = store.candles_latest(
+                    &source,
+                    Micros::ZERO,
+                    Micros::MAX,
+                    cache::CANDLES_PER_SOURCE_MAX,
+                )?;
+                let is_intact = store
+                    .observer()
+                    .damage
+                    .open_times(&source, &(Micros::ZERO..Micros::MAX))
+                    .is_empty();
                 if newest.is_empty() && is_intact {
                     let others = store.newest(1)?.into_iter().map(|candle| candle.source);
                     return Ok(CandlesAtPosition {

@@ -5,6 +5,7 @@
 
 use super::candle::Candle;
 use crate::ingest::model::Source;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_platform::lock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -28,15 +29,15 @@ pub enum Flaw {
 pub struct DamagedRow {
     /// `None` if the row's key is unreadable.
     pub source: Option<Source>,
-    pub open_us: u64,
+    pub open_us: Micros,
     pub flaw: Flaw,
 }
 
 /// The set of damaged rows. Clones share the set.
 #[derive(Clone, Default)]
 pub struct DamagedCandles {
-    rows: Arc<Mutex<BTreeMap<Source, BTreeSet<u64>>>>,
-    disputed: Arc<Mutex<BTreeMap<(Source, u64), Candle>>>,
+    rows: Arc<Mutex<BTreeMap<Source, BTreeSet<Micros>>>>,
+    disputed: Arc<Mutex<BTreeMap<(Source, Micros), Candle>>>,
     found: Arc<Notify>,
 }
 
@@ -48,27 +49,27 @@ impl DamagedCandles {
         }
     }
 
-    pub fn clear(&self, source: &Source, times: Range<u64>) {
+    pub fn clear(&self, source: &Source, times: Range<Micros>) {
         if let Some(rows) = lock(&self.rows).get_mut(source) {
             rows.retain(|open_us| !times.contains(open_us));
         }
     }
 
     /// Returns the open times of a source's damaged rows.
-    pub fn open_times(&self, source: &Source, times: &Range<u64>) -> Vec<u64> {
+    pub fn open_times(&self, source: &Source, times: &Range<Micros>) -> Vec<Micros> {
         let rows = lock(&self.rows);
         rows.get(source).into_iter().flatten().filter(|it| times.contains(it)).copied().collect()
     }
 
     /// Returns the source and the open time of each damaged row.
-    pub fn all(&self) -> Vec<(Source, u64)> {
+    pub fn all(&self) -> Vec<(Source, Micros)> {
         let rows = lock(&self.rows);
         rows.iter()
             .flat_map(|(source, times)| times.iter().map(|it| (source.clone(), *it)))
             .collect()
     }
 
-    pub fn has(&self, source: &Source, open_us: u64) -> bool {
+    pub fn has(&self, source: &Source, open_us: Micros) -> bool {
         lock(&self.rows).get(source).is_some_and(|times| times.contains(&open_us))
     }
 
@@ -82,7 +83,7 @@ impl DamagedCandles {
 
     /// Ends the damage of a row that was written again, and its dispute if its numbers have changed.
     pub fn on_written(&self, row: &Candle) {
-        self.clear(&row.source, row.open_us..row.open_us + 1);
+        self.clear(&row.source, row.open_us..row.open_us + Micros(1));
         let mut disputed = lock(&self.disputed);
         if !disputed.is_empty()
             && disputed.get(&row.key()).is_some_and(|it| !it.has_same_numbers(row))
@@ -92,13 +93,13 @@ impl DamagedCandles {
     }
 
     /// Returns the open times of a source's disputed rows.
-    pub fn disputed_times(&self, source: &Source) -> Vec<u64> {
-        let own = (source.clone(), 0)..=(source.clone(), u64::MAX);
+    pub fn disputed_times(&self, source: &Source) -> Vec<Micros> {
+        let own = (source.clone(), Micros::ZERO)..=(source.clone(), Micros::MAX);
         lock(&self.disputed).range(own).map(|((_, open_us), _)| *open_us).collect()
     }
 
     /// Returns the source and the open time of each disputed row.
-    pub fn disputed(&self) -> Vec<(Source, u64)> {
+    pub fn disputed(&self) -> Vec<(Source, Micros)> {
         lock(&self.disputed).keys().cloned().collect()
     }
 

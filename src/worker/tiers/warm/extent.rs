@@ -10,6 +10,7 @@ use crate::tiers::ledger::Ledger;
 use crate::tiers::quality::Hole;
 use crate::tiers::warm::candle::{Candle, CandleState};
 use crate::tiers::warm::store::CandleStore;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Position;
 use std::collections::BTreeMap;
 
@@ -27,20 +28,20 @@ pub struct Extents {
 #[derive(Debug, Default)]
 pub struct Extent {
     /// The open time of the first candle.
-    pub first_us: u64,
+    pub first_us: Micros,
     /// The start of the first candle if it is complete; otherwise its end, because recording began within it.
-    pub live_from_us: u64,
+    pub live_from_us: Micros,
     /// Before this time, any missing trade shows as a gap between the stored trade ids.
-    pub gaps_detectable_to_us: u64,
+    pub gaps_detectable_to_us: Micros,
     /// The end of the last candle, if its holder proved it complete; otherwise 0.
-    pub complete_to_us: u64,
+    pub complete_to_us: Micros,
     /// The end of the last closed candle.
-    pub closed_to_us: u64,
+    pub closed_to_us: Micros,
     pub ids: IdSet,
     /// The last trade's id, with the open time of its candle.
     pub newest_trade: Option<TradeIdAndTime>,
     pub holes: Vec<Hole>,
-    pub quarantined_us: Vec<u64>,
+    pub quarantined_us: Vec<Micros>,
 }
 
 impl Extents {
@@ -49,15 +50,20 @@ impl Extents {
         let (position, quarantined) = (store.position(), store.quarantined(QUARANTINED_MAX)?);
         let mut sources = BTreeMap::new();
         for (source, ids) in store.ids()? {
-            let Some(first) = store.candles(&source, 0, u64::MAX, 1)?.pop() else { continue };
-            let newest = store.candles_latest(&source, 0, u64::MAX, 3)?;
+            let Some(first) = store.candles(&source, Micros::ZERO, Micros::MAX, 1)?.pop() else {
+                continue;
+            };
+            let newest = store.candles_latest(&source, Micros::ZERO, Micros::MAX, 3)?;
             let closed = newest.iter().rfind(|it| it.state != CandleState::Open);
             let all = IdSet::span(ids.first().unwrap_or(1), ids.last().unwrap_or(0));
             let mut holes = Vec::new();
             for ids in all.without(&ids).without(&ledger.not_issued(&source)).ranges() {
                 let [before, after] = candles_around(store, &source, ids)?;
-                let end_us = after.map_or(u64::MAX, |it| it.end_us());
-                holes.push(Hole { ids, times: before.map_or(0, |it| it.open_us)..end_us });
+                let end_us = after.map_or(Micros::MAX, |it| it.end_us());
+                holes.push(Hole {
+                    ids,
+                    times: before.map_or(Micros::ZERO, |it| it.open_us)..end_us,
+                });
             }
             let last = newest.last();
             let linked = last.filter(|_| quarantined.len() < QUARANTINED_MAX);
@@ -66,9 +72,11 @@ impl Extents {
             let extent = Extent {
                 first_us: first.open_us,
                 live_from_us: if first.complete { first.open_us } else { first.end_us() },
-                gaps_detectable_to_us: linked.map_or(0, |it| it.open_us),
-                complete_to_us: complete.map_or(0, Candle::end_us),
-                closed_to_us: closed.filter(|_| quarantined.is_empty()).map_or(0, Candle::end_us),
+                gaps_detectable_to_us: linked.map_or(Micros::ZERO, |it| it.open_us),
+                complete_to_us: complete.map_or(Micros::ZERO, Candle::end_us),
+                closed_to_us: closed
+                    .filter(|_| quarantined.is_empty())
+                    .map_or(Micros::ZERO, Candle::end_us),
                 ids,
                 newest_trade: last
                     .map(|it| TradeIdAndTime { id: it.last_trade_id, at_us: it.open_us }),
@@ -90,14 +98,13 @@ pub fn candles_around(
     source: &Source,
     ids: IdRange,
 ) -> Result<[Option<Candle>; 2], StoreError> {
-    let Some(newest) = store.candles_latest(source, 0, u64::MAX, 1)?.pop() else {
+    let Some(newest) = store.candles_latest(source, Micros::ZERO, Micros::MAX, 1)?.pop() else {
         return Ok([None, None]);
     };
     // Every candle from `late_us` on begins after the ids.
-    let (mut early_us, mut late_us, mut before) = (0, newest.end_us(), None);
+    let (mut early_us, mut late_us, mut before) = (Micros::ZERO, newest.end_us(), None);
     while early_us < late_us {
-        let middle_us =
-            early_us + (late_us - early_us) / 2 / newest.interval_us * newest.interval_us;
+        let middle_us = early_us + ((late_us - early_us) / 2).floor(newest.interval_us);
         match store.candles(source, middle_us, late_us, 1)?.pop() {
             Some(candle) if candle.first_trade_id < ids.first => {
                 (early_us, before) = (candle.end_us(), Some(candle))
@@ -107,7 +114,7 @@ pub fn candles_around(
     }
     let after = match before.clone().filter(|it| it.last_trade_id > ids.last) {
         Some(same) => Some(same),
-        None => store.candles(source, early_us, u64::MAX, 1)?.pop(),
+        None => store.candles(source, early_us, Micros::MAX, 1)?.pop(),
     };
     Ok([before, after])
 }

@@ -34,6 +34,7 @@ use crate::tiers::warm::reconcile::{self, CandleMergeInput, MinuteMerge};
 use async_trait::async_trait;
 use cryptorun_client::session::state::ClockState;
 use cryptorun_core::model::reconcile::Order;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
@@ -81,10 +82,10 @@ pub struct Feeder {
     /// The aggregator that builds the candles. It is `Some` only while this worker writes the scope.
     candles: Option<Aggregator>,
     /// Changed candles that are too old for the aggregator, waiting to be written.
-    old_revisions: BTreeMap<(Source, u64), Candle>,
+    old_revisions: BTreeMap<(Source, Micros), Candle>,
     /// Minutes whose stored candle is damaged and not in memory, with the trades held back until it is repaired. A
     /// candle built from those trades alone would replace the intact candle in every region.
-    awaiting_repair: BTreeMap<(Source, u64), Vec<Trade>>,
+    awaiting_repair: BTreeMap<(Source, Micros), Vec<Trade>>,
     refills: mpsc::Receiver<Refill>,
     prover: Prover,
     /// Returns the state of this host's clock, which is recorded in each row.
@@ -171,7 +172,7 @@ impl Feeder {
         forked: &CandleMergeInput,
     ) -> Result<ForkMergeResult, FeederError> {
         let Some(candles) = &mut self.candles else { return Ok(ForkMergeResult::default()) };
-        let in_memory = |(source, open_us): &(Source, u64)| candles.current(source, *open_us);
+        let in_memory = |(source, open_us): &(Source, Micros)| candles.current(source, *open_us);
         let mut totals = ForkMergeResult::default();
         let minutes = reconcile::plan_minute_merges(&self.stored, forked, in_memory).await?;
         for MinuteMerge { current, outcome } in minutes {
@@ -231,9 +232,11 @@ impl Feeder {
         let (archive, default_due) = default.unzip();
         let Some(due) = self.prover.retention_cutoff().or(default_due) else { return Ok(()) };
         let done = match self.prover.proofs().expired_before().0 {
-            0 => {
-                self.stored.query(|store| store.time_span()).await?.map_or(due.0, |it| it.0 / 1000)
-            }
+            0 => self
+                .stored
+                .query(|store| store.time_span())
+                .await?
+                .map_or(due.0, |it| it.0.wall().0),
             done => done,
         };
         let next = (done / EXPIRY_STEP_MS + 1) * EXPIRY_STEP_MS;
@@ -287,7 +290,7 @@ impl TierWriter for Feeder {
         let mut complete_to = BTreeMap::<Source, WallTime>::new();
         for candle in newest.iter().filter(|it| it.complete) {
             let end = complete_to.entry(candle.source.clone()).or_default();
-            *end = WallTime(candle.end_us() / 1000).max(*end);
+            *end = candle.end_us().wall().max(*end);
         }
         candles.seed(newest).map_err(FeederError::from)?;
         self.prover.begin();

@@ -10,6 +10,7 @@ use crate::ingest::feed::{FeedReport, SymbolReport, SymbolState};
 use crate::ingest::model::{Source, VenueId};
 use crate::tiers::sources::{ScopeSources, SourceSet};
 use crate::tiers::warm::candles::CandleStoreHandle;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::lock;
 use cryptorun_platform::spawn::Spawn;
@@ -62,8 +63,8 @@ impl FollowedSymbols {
             let newest = candles.query(|store| store.newest(1)).await;
             // Other checks report an unreadable store. Keep the previous list.
             let Ok(newest) = newest else { return };
-            let last = newest.iter().map(|candle| candle.open_us).max().unwrap_or(0);
-            let day = u64::try_from(WRITTEN_WITHIN.as_micros()).unwrap_or(u64::MAX);
+            let last = newest.iter().map(|candle| candle.open_us).max().unwrap_or(Micros::ZERO);
+            let day = Micros::from(WRITTEN_WITHIN);
             let recent =
                 newest.into_iter().filter(|candle| candle.open_us.saturating_add(day) > last);
             lock(&followed.activity).recently_written =

@@ -3,13 +3,14 @@
 use super::candle::Candle;
 use crate::ingest::model::Source;
 use crate::storage::fenced_log::proofs::Proofs;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::lock;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 /// Candles by source and open time.
-pub(super) type Minutes = BTreeMap<(Source, u64), Candle>;
+pub(super) type Minutes = BTreeMap<(Source, Micros), Candle>;
 
 /// The candles written while the cluster is unreachable. This region's readers see them on top of the stored candles.
 #[derive(Default)]
@@ -34,12 +35,12 @@ impl IsolatedRows {
         &self,
         stored: Vec<Candle>,
         source: &Source,
-        (from_us, to_us): (u64, u64),
+        (from_us, to_us): (Micros, Micros),
         limit: usize,
     ) -> Vec<Candle> {
         let served = lock(&self.0);
         let Some(served) = served.as_ref().filter(|_| from_us < to_us) else { return stored };
-        let mut rows: BTreeMap<u64, Candle> =
+        let mut rows: BTreeMap<Micros, Candle> =
             stored.into_iter().map(|candle| (candle.open_us, candle)).collect();
         let newer = served.minutes.range((source.clone(), from_us)..(source.clone(), to_us));
         rows.extend(newer.map(|((_, open_us), candle)| (*open_us, candle.clone())));
@@ -70,15 +71,15 @@ mod tests {
         let stored = || vec![row("BTC/USD", 1, 1), row("BTC/USD", 2, 2)];
         let source = stored()[0].source.clone();
         let closes = |limit, to_us| -> Vec<i64> {
-            let rows = isolated.overlay(stored(), &source, (0, to_us), limit);
+            let rows = isolated.overlay(stored(), &source, (Micros::ZERO, to_us), limit);
             rows.iter().map(|candle| candle.close).collect()
         };
-        assert_eq!((closes(9, u64::MAX), isolated.freshness()), (vec![1, 2], None));
+        assert_eq!((closes(9, Micros::MAX), isolated.freshness()), (vec![1, 2], None));
         let updates = [row("BTC/USD", 2, 5), row("BTC/USD", 3, 6), row("ETH/USD", 3, 9)];
         isolated.publish(&updates, Arc::default(), WallTime(4));
         assert_eq!(isolated.freshness(), Some((Arc::default(), WallTime(4))));
-        assert_eq!(closes(9, u64::MAX), [1, 5, 6]);
-        assert_eq!(closes(2, u64::MAX), [5, 6], "the latest");
+        assert_eq!(closes(9, Micros::MAX), [1, 5, 6]);
+        assert_eq!(closes(2, Micros::MAX), [5, 6], "the latest");
         assert_eq!(closes(9, updates[1].open_us), [1, 5]);
     }
 }

@@ -16,6 +16,7 @@ use crate::tiers::warm::candles::CandleStoreHandle;
 use crate::tiers::warm::union::{UnionResult, build_candle, merge_candles};
 use bytes::Bytes;
 use cryptorun_core::model::reconcile::Order;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
@@ -42,7 +43,7 @@ pub fn decode_fork_candles(records: &[(RegionName, Bytes)]) -> Vec<Candle> {
 }
 
 /// A candle's source and open time.
-type CandleKey = (Source, u64);
+type CandleKey = (Source, Micros);
 
 /// The input of a fork merge: the candles of the forks that a user reviewed, and candles built from the venue's history
 /// for the minutes in which they conflict.
@@ -74,7 +75,7 @@ pub async fn prepare_merge_input(
     });
     let open: Vec<&Candle> = open.take(VENUE_MINUTES_MAX).collect();
     if let Some(end_us) = open.iter().map(|row| row.end_us()).max() {
-        let left = Duration::from_micros(end_us.saturating_sub(now.0.saturating_mul(1000)));
+        let left = end_us.saturating_sub(now.micros()).to_duration();
         if left > Duration::ZERO {
             tokio::time::sleep(left.min(MINUTE) + VENUE_HISTORY_DELAY).await;
         }
@@ -112,7 +113,7 @@ async fn fetch_venue_candle(history: &dyn TradeHistory, row: &Candle) -> Option<
         }
         Err(why) => {
             let why = why.to_string();
-            tracing::warn!(%source, open_us, why, "the venue's history does not cover a quarantined minute");
+            tracing::warn!(%source, %open_us, why, "the venue's history does not cover a quarantined minute");
             None
         }
     }
@@ -141,7 +142,7 @@ pub async fn plan_minute_merges(
             Some(current) => Some(current),
             None => {
                 let (source, open_us) = key.clone();
-                let to = open_us.saturating_add(1);
+                let to = open_us.saturating_add(Micros(1));
                 stored.query(move |store| store.candles(&source, open_us, to, 1)).await?.pop()
             }
         };

@@ -6,18 +6,17 @@ use super::candles::CandleStoreHandle;
 use crate::storage::fenced_log::store::StoreError;
 use async_trait::async_trait;
 use cryptorun_core::types::time::{Millis, WallTime};
-use cryptorun_ingest::ids::IdSet;
+use cryptorun_ingest::ids::MinuteSet;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 pub const DEFAULT_RETENTION: Millis = Millis::days(30);
-const MINUTE_US: u64 = 60_000_000;
 
 /// The cold scope of a warm scope's group.
 #[async_trait]
 pub trait CandleArchive: Send + Sync {
     /// Returns, by source, minutes that are archived. The result is valid for the day that contains `at`.
-    async fn minutes(&self, at: WallTime) -> Result<BTreeMap<String, IdSet>, StoreError>;
+    async fn minutes(&self, at: WallTime) -> Result<BTreeMap<String, MinuteSet>, StoreError>;
 }
 
 /// Returns whether the archive has every stored candle that opens in `times`, which lie within one day.
@@ -27,14 +26,14 @@ pub(super) async fn is_archived(
     times: Range<WallTime>,
 ) -> Result<bool, StoreError> {
     let archived = archive.minutes(times.start).await?;
-    let (from_us, to_us) = (times.start.0 * 1000, times.end.0 * 1000);
+    let (from_us, to_us) = (times.start.micros(), times.end.micros());
     let check = stored.query(move |store| {
         for source in store.sources()? {
             let minutes = archived.get(&source.to_string());
             let candles = store.candles(&source, from_us, to_us, 24 * 60)?;
             if !candles
                 .iter()
-                .all(|it| minutes.is_some_and(|all| all.contains(it.open_us / MINUTE_US)))
+                .all(|it| minutes.is_some_and(|all| all.contains(it.open_us.minute())))
             {
                 return Ok(false);
             }

@@ -24,6 +24,7 @@ use crate::tiers::warm::cache::CandleCache;
 use crate::tiers::warm::candle::{Candle, CandleState};
 use crate::tiers::warm::damage::{DamagedCandles, DamagedRow, Flaw};
 use cryptorun_client::session::state::ClockState;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::token::Token;
 use ids::ids_table;
@@ -131,8 +132,8 @@ impl SqliteStore<CandleTable> {
     pub fn candles(
         &self,
         source: &Source,
-        from_us: u64,
-        to_us: u64,
+        from_us: Micros,
+        to_us: Micros,
         limit: usize,
     ) -> Result<Vec<Candle>, StoreError> {
         Ok(self.intact_candles(self.range(
@@ -147,8 +148,8 @@ impl SqliteStore<CandleTable> {
     pub fn candles_latest(
         &self,
         source: &Source,
-        from_us: u64,
-        to_us: u64,
+        from_us: Micros,
+        to_us: Micros,
         limit: usize,
     ) -> Result<Vec<Candle>, StoreError> {
         let mut rows = self.intact_candles(self.range(
@@ -167,7 +168,9 @@ impl SqliteStore<CandleTable> {
         Conflict { kept, other, .. }: &Conflict,
     ) -> Result<Option<Candle>, StoreError> {
         for at_us in [kept.at_us, other.at_us] {
-            let found = self.candles_latest(&kept.source, 0, at_us.saturating_add(1), 1)?.pop();
+            let found = self
+                .candles_latest(&kept.source, Micros::ZERO, at_us.saturating_add(Micros(1)), 1)?
+                .pop();
             if let Some(candle) = found.filter(|candle| candle.ids().contains(kept.id)) {
                 return Ok(Some(candle));
             }
@@ -220,12 +223,15 @@ impl SqliteStore<CandleTable> {
         &self,
         sql: &str,
         source: &Source,
-        times: Range<u64>,
+        times: Range<Micros>,
         limit: usize,
     ) -> Result<Vec<StoredRow>, StoreError> {
         let clamp = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
         let (venue, symbol) = (source.venue.code(), source.symbol.as_str());
-        self.read(sql, (venue, symbol, clamp(times.start), clamp(times.end), clamp(limit as u64)))
+        self.read(
+            sql,
+            (venue, symbol, clamp(times.start.0), clamp(times.end.0), clamp(limit as u64)),
+        )
     }
 
     fn read(&self, sql: &str, with: impl rusqlite::Params) -> Result<Vec<StoredRow>, StoreError> {
@@ -247,7 +253,7 @@ type StoredRow = Result<(Candle, i64), DamagedRow>;
 /// checked.
 fn verify_row(row: &rusqlite::Row<'_>) -> rusqlite::Result<StoredRow> {
     let source = source_of(row.get(0)?, row.get_ref(1)?.as_str().unwrap_or_default());
-    let open_us = row.get::<_, i64>(2)?.cast_unsigned();
+    let open_us = Micros(row.get::<_, i64>(2)?.cast_unsigned());
     let bytes = row.get_ref(3)?.as_blob().unwrap_or_default();
     let stored = row.get_ref(4)?.as_i64_or_null().unwrap_or(Some(0));
     let sum = checksum(bytes);
@@ -395,7 +401,7 @@ impl TierTables for CandleTable {
             let seq = row.get::<_, Option<i64>>(3)?.unwrap_or(0).cast_unsigned();
             let old =
                 row.get::<_, Option<Vec<u8>>>(4)?.and_then(|old| batch::decode_row(&old).ok());
-            let open_us = row.get::<_, i64>(2)?.cast_unsigned();
+            let open_us = Micros(row.get::<_, i64>(2)?.cast_unsigned());
             replace(tx, &source, open_us, old.as_ref().map(|old| (seq, old)))?;
         }
         tx.execute("DELETE FROM undo WHERE seq > ?1", [to.cast_signed()])?;
@@ -467,7 +473,7 @@ fn cursor_of(row: &rusqlite::Row<'_>) -> rusqlite::Result<String> {
 fn replace(
     tx: &Transaction<'_>,
     source: &Source,
-    open_us: u64,
+    open_us: Micros,
     new: Option<(u64, &Candle)>,
 ) -> rusqlite::Result<()> {
     let key = params![source.venue.code(), source.symbol.as_str(), open_us.cast_signed()];
@@ -621,7 +627,9 @@ mod tests {
             }
             let newest = store.newest(10).unwrap();
             assert_eq!(newest.len(), 30);
-            assert!(newest.iter().all(|candle| candle.open_us > (minutes - 10) * 60_000_000));
+            assert!(
+                newest.iter().all(|candle| candle.open_us > Micros((minutes - 10) * 60_000_000))
+            );
             // Count the virtual machine steps that SQLite ran for each query.
             [NEXT_SYMBOL, NEXT_VENUE, SELECT_NEWEST_OF_SOURCE]
                 .map(|sql| store.connection().prepare_cached(sql).unwrap())
@@ -681,7 +689,7 @@ mod tests {
         drop(store);
         let mut store = CandleStore::open(&path).unwrap();
         assert_eq!(store.newest(2).unwrap(), [rows[1].clone(), rows[0].clone()]);
-        assert!(store.scan(0..u64::MAX).unwrap().faults.is_empty());
+        assert!(store.scan(Micros::ZERO..Micros::MAX).unwrap().faults.is_empty());
         store.roll_back(0).unwrap();
         assert_eq!(store.digest().unwrap(), before);
     }
@@ -692,7 +700,7 @@ mod tests {
         apply(&mut store, &chain(&[(1, 5), (2, 6), (3, 7)]));
         let source = row("BTC/USD", 0, 0).source;
         let minute = 60_000_000;
-        let found = store.candles(&source, minute, 3 * minute, 10).unwrap();
+        let found = store.candles(&source, Micros(minute), Micros(3 * minute), 10).unwrap();
         assert_eq!(found.iter().map(|c| c.close).collect::<Vec<_>>(), [5, 6]);
         assert_eq!(store.newest(1).unwrap()[0].close, 7);
         assert_eq!(store.records(1, 3, 1).unwrap().len(), 1, "at least one record is returned");

@@ -143,6 +143,7 @@ fn count_missing(set: &IdSet, other: &IdSet) -> u64 {
 mod tests {
     use super::*;
     use crate::ingest::model::{Side, Source, VenueId};
+    use cryptorun_core::types::market_time::Micros;
     use proptest::prelude::*;
     use std::collections::BTreeSet;
 
@@ -150,7 +151,7 @@ mod tests {
         Trade {
             source: Source { venue: VenueId::Kraken, symbol: "BTC/USD".parse().unwrap() },
             id,
-            at_us: 60_000_000 + id,
+            at_us: Micros(60_000_000 + id),
             price: 100 + i64::try_from(id * 7 % 13).unwrap(),
             price_scale: 1,
             qty: 1 + i64::try_from(id % 5).unwrap(),

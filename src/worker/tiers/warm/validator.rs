@@ -17,6 +17,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_core::model::checks::{Check, CheckResult};
 use cryptorun_core::model::report::ScopeReport;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_platform::net::ServiceError;
 use cryptorun_platform::{Platform, lock};
 use futures_util::future::join_all;
@@ -27,7 +28,7 @@ use std::sync::{Arc, Mutex};
 
 /// The length of the time buckets in which candles are validated. Reading one bucket holds the store's lock for about
 /// 15 ms with 300 symbols.
-const BUCKET_US: u64 = 3_600_000_000;
+const BUCKET_US: Micros = Micros::HOUR;
 /// The maximum number of time buckets with unrepaired problems that one validation checks again.
 const RECHECKED_BUCKETS_MAX: usize = 4;
 
@@ -39,7 +40,7 @@ pub struct CandleValidator {
     followed: Arc<FollowedSymbols>,
     results: Arc<CheckResults>,
     /// The results of the time buckets that still have unrepaired problems, by start time.
-    unresolved_buckets: Mutex<BTreeMap<u64, BucketResult>>,
+    unresolved_buckets: Mutex<BTreeMap<Micros, BucketResult>>,
     /// Counts validations, so that each one samples different candles.
     validation_count: AtomicUsize,
 }
@@ -69,9 +70,9 @@ impl CandleValidator {
         let (span, schema) =
             self.candles.query(|store| Ok((store.time_span()?, store.schema_fault()?))).await?;
         let newest = bucket_start(
-            span.map_or(self.peers.session.cluster_time().0 * 1000, |(_, newest)| newest),
+            span.map_or(self.peers.session.cluster_time().micros(), |(_, newest)| newest),
         );
-        let mut older: BTreeSet<u64> = self
+        let mut older: BTreeSet<Micros> = self
             .candles
             .damage()
             .all()
@@ -79,7 +80,7 @@ impl CandleValidator {
             .map(|(_, open_us)| bucket_start(open_us))
             .collect();
         older.extend(lock(&self.unresolved_buckets).keys());
-        let mut buckets: BTreeSet<u64> =
+        let mut buckets: BTreeSet<Micros> =
             older.into_iter().rev().take(RECHECKED_BUCKETS_MAX).collect();
         buckets.extend([newest.saturating_sub(BUCKET_US), newest]);
         let checked = join_all(buckets.into_iter().map(|from| self.check(from))).await;
@@ -98,7 +99,7 @@ impl CandleValidator {
         Ok(is_compared)
     }
 
-    async fn check(&self, from: u64) -> Result<BucketResult, StoreError> {
+    async fn check(&self, from: Micros) -> Result<BucketResult, StoreError> {
         let result = self.check_bucket(from..from + BUCKET_US).await?;
         let mut unresolved = lock(&self.unresolved_buckets);
         // Keep a digest mismatch until a later comparison shows that it is resolved.
@@ -165,6 +166,6 @@ impl Validator for CandleValidator {
     }
 }
 
-fn bucket_start(at_us: u64) -> u64 {
+fn bucket_start(at_us: Micros) -> Micros {
     at_us - at_us % BUCKET_US
 }

@@ -17,6 +17,7 @@ use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::DataOrigin;
 use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_platform::lock;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -212,7 +213,7 @@ impl WorkerApi {
                 let source =
                     row.venue.parse().ok().map(|venue| Source { venue, symbol: symbol.clone() });
                 if let Some(sample) =
-                    source.and_then(|it| hot.liquidity.at(&it, row.as_of.0 * 1000))
+                    source.and_then(|it| hot.liquidity.at(&it, row.as_of.micros()))
                 {
                     add_liquidity(row, &sample);
                 }
@@ -225,7 +226,7 @@ impl WorkerApi {
 }
 
 fn summarize(reader: &CandleReader, selection: &Selection) -> QualitySummary {
-    let window = reader.now_us().saturating_sub(WINDOW_HOURS * Interval::Hour.micros())..u64::MAX;
+    let window = reader.now_us().saturating_sub(WINDOW_HOURS * Micros::HOUR)..Micros::MAX;
     let summary = reader.quality_summary(Interval::Hour, &selection.during(window));
     let followed = reader.sources(selection).filter(|it| it.timeline.proof.is_some());
     let proven_to = summary.proven_to.map(|it| followed.filter_map(known_to).min().unwrap_or(it));

@@ -23,6 +23,7 @@ use axum::response::sse::Event;
 use cryptorun_archive::export::text::{TimeWriter, write_json_row};
 use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::interval::Interval;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Position;
 use cryptorun_platform::net::Peer;
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,7 +37,6 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 /// Retry delay while the candle store has not yet applied the sink's last record.
 const STORE_RETRY: Duration = Duration::from_secs(1);
 const FORK_POLL_INTERVAL: Duration = Duration::from_secs(1);
-const MINUTE_US: u64 = 60_000_000;
 
 pub struct CandleWatch {
     pub api: WorkerApi,
@@ -61,7 +61,7 @@ pub struct Changes {
 }
 
 /// The sources with a candle to send, by the start of the candle's interval.
-type DueCandles = BTreeMap<u64, BTreeSet<String>>;
+type DueCandles = BTreeMap<Micros, BTreeSet<String>>;
 
 impl CandleWatch {
     /// Waits for new records and returns their events. Returns `None` once the caller may no longer read the scope.
@@ -218,11 +218,9 @@ impl Changes {
 /// Adds the intervals whose end a source's watermark or proof has passed from the first of `proofs` to the second.
 fn add_passed(due: &mut DueCandles, source: &Source, proofs: [&Proofs; 2], interval: Interval) {
     let [Some(before), Some(after)] = proofs.map(|it| it.get(source)) else { return };
-    let ends: [fn(SourceProof) -> u64; 2] = [
-        |it| first_unclosed_minute(it.watermark) * MINUTE_US,
-        |it| it.proven_to.0.saturating_mul(1000),
-    ];
-    for end in ends.into_iter().filter(|end| end(before) > 0) {
+    let ends: [fn(SourceProof) -> Micros; 2] =
+        [|it| first_unclosed_minute(it.watermark).start(), |it| it.proven_to.micros()];
+    for end in ends.into_iter().filter(|end| end(before) > Micros::ZERO) {
         let [first, last] = [before, after].map(|it| interval.floor(end(it)));
         for number in 0..last.saturating_sub(first) / interval.micros() {
             due.entry(first + number * interval.micros()).or_default().insert(source.to_string());

@@ -1,5 +1,6 @@
 //! The event id of `/v1/data/stream`, which records the last candles and trades that the client has received.
 
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::segments::LogOffset;
@@ -26,7 +27,7 @@ pub struct RecordCursor {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TradeStreamCursor {
     pub at: LogOffset,
-    pub at_us: u64,
+    pub at_us: Micros,
 }
 
 #[derive(Clone, Copy)]
@@ -43,7 +44,7 @@ impl RecordCursor {
 
 impl TradeStreamCursor {
     pub fn at_time(at: WallTime) -> Self {
-        Self { at: LogOffset::default(), at_us: at.0.saturating_mul(1000) }
+        Self { at: LogOffset::default(), at_us: at.micros() }
     }
 }
 
@@ -76,6 +77,9 @@ impl FromStr for StreamCursor {
             [seq, hash] => Some(RecordCursor { seq, hash }),
             _ => return Err(()),
         };
-        Ok(Self { record, trade: TradeStreamCursor { at: LogOffset { segment, offset }, at_us } })
+        Ok(Self {
+            record,
+            trade: TradeStreamCursor { at: LogOffset { segment, offset }, at_us: Micros(at_us) },
+        })
     }
 }

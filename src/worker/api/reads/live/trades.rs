@@ -14,6 +14,7 @@ use axum::response::sse::Event;
 use cryptorun_archive::export::text::{TimeWriter, write_json_row};
 use cryptorun_archive::file::scan::Selection;
 use cryptorun_core::model::scope::Tier;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_platform::net::Peer;
 use cryptorun_platform::segments::LogOffset;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +22,7 @@ use std::sync::Arc;
 
 /// When a stream resumes in another region, it starts this long before the client's last trade, because regions receive
 /// trades in different orders.
-const OVERLAP_US: u64 = 60_000_000;
+const OVERLAP_US: Micros = Micros::MINUTE;
 
 /// Bounds the events that a stalled client holds.
 const TRADES_PER_STEP: usize = 128;
@@ -40,7 +41,7 @@ pub struct TradeWatch {
     sent_ids: BTreeMap<Source, IdSet>,
     /// While the stream catches up from a time instead of a log offset, this holds the earliest trade time to send and
     /// the log offset at which catching up ends.
-    replay: Option<(u64, LogOffset)>,
+    replay: Option<(Micros, LogOffset)>,
     /// Whether the event log no longer reaches back to the client's cursor.
     needs_reset: bool,
 }

@@ -1,13 +1,14 @@
 //! Tests of price breaks in live, fetched and imported history, and of the decisions about them.
 
 use super::fetches::call_as_admin;
-use super::origins::{BTC, HOUR_US, LIVE_US, MINUTE_US, Market};
+use super::origins::{BTC, LIVE_US, Market};
 use super::quality::{factors, get};
 use super::*;
 use cryptorun_archive::breaks::{BreakCause, PriceBreak};
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::{DataCandles, DataOrigin};
 use cryptorun_archive::tables::candles::CandleOrigin;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::Quality;
 use cryptorun_core::wire::Candles;
 use cryptorun_worker::ingest::feed::{Fact, FeedEvent, Latest};
@@ -15,7 +16,7 @@ use cryptorun_worker::testkit::{WEST, source};
 use serde_json::json;
 use std::ops::Range;
 
-const STEP_US: u64 = (LIVE_US / HOUR_US - 50) * HOUR_US;
+const STEP_US: Micros = Micros((LIVE_US.0 / Micros::HOUR.0 - 50) * Micros::HOUR.0);
 
 async fn breaks(lab: &TestWorkers) -> Vec<PriceBreak> {
     get(lab, WEST, "/v1/data/breaks").await
@@ -29,10 +30,10 @@ async fn decide(lab: &TestWorkers, found: &PriceBreak, verdict: &str) -> u16 {
 }
 
 /// Returns the times of the marked rows, and checks that the header agrees with them.
-async fn marked(lab: &TestWorkers, query: &str) -> Vec<u64> {
+async fn marked(lab: &TestWorkers, query: &str) -> Vec<Micros> {
     let DataCandles { origin, rows } = get(lab, WEST, &format!("/v1/data/candles?{query}")).await;
     let times: Vec<_> =
-        rows.iter().filter(|it| it.price_break).map(|it| it.time.0 * 1000).collect();
+        rows.iter().filter(|it| it.price_break).map(|it| it.time.micros()).collect();
     assert_eq!(
         (origin.price_breaks.len(), warns(&origin.warnings)),
         (times.len(), !times.is_empty()),
@@ -52,7 +53,7 @@ async fn after_a_fall(is_halted: bool) -> Market {
     let lab = &market.lab;
     let last_id = lab.state().venue_trades.last().map(|it| it.id);
     for _ in 0..12 {
-        let latest = Latest { last_id, to_us: lab.now().0 * 1000 + 1, is_halted };
+        let latest = Latest { last_id, to_us: lab.now().micros() + Micros(1), is_halted };
         for region in [EAST, WEST] {
             lab.state().send(
                 region,
@@ -89,7 +90,7 @@ async fn a_step_across_a_halt_voids_factors_until_it_is_decided() {
         assert_eq!(marked(&lab, &query).await, [minute_us], "{query}");
         let warm: Candles =
             get(&lab, WEST, &format!("/v1/warm/candles?symbol={BTC}&{query}")).await;
-        let times = warm.rows.iter().filter(|it| it.price_break).map(|it| it.open_time.0 * 1000);
+        let times = warm.rows.iter().filter(|it| it.price_break).map(|it| it.open_time.micros());
         assert_eq!((times.collect(), warns(&warm.warnings)), (vec![minute_us], true), "{query}");
     }
     assert_eq!(marked(&lab, "interval=1d&limit=3").await, [Interval::Day.floor(at_us)]);
@@ -116,24 +117,24 @@ async fn a_step_across_a_halt_voids_factors_until_it_is_decided() {
 }
 
 /// Returns a market whose stored hours have a thousandth of the price before `pause`, and no trades during it.
-async fn with_redenominated_history(origin: CandleOrigin, pause: Range<u64>) -> Market {
-    let (market, end) = (Market::start().await, LIVE_US + 2 * MINUTE_US);
-    let mut hours = market.group(Interval::Hour, end - 220 * HOUR_US..end);
+async fn with_redenominated_history(origin: CandleOrigin, pause: Range<Micros>) -> Market {
+    let (market, end) = (Market::start().await, LIVE_US + 2 * Micros::MINUTE);
+    let mut hours = market.group(Interval::Hour, end - 220 * Micros::HOUR..end);
     hours.rows.retain(|it| !pause.contains(&it.open_us));
     for it in hours.rows.iter_mut().filter(|it| it.open_us < pause.start) {
         [it.open, it.high, it.low, it.close] =
             [it.open, it.high, it.low, it.close].map(|it| it / 1_000);
     }
     market
-        .store(1, origin, vec![hours, market.group(Interval::Minute, end - 11 * HOUR_US..end)])
+        .store(1, origin, vec![hours, market.group(Interval::Minute, end - 11 * Micros::HOUR..end)])
         .await;
     market
 }
 
 async fn assert_pause_is_a_break(origin: CandleOrigin) {
-    let lab = with_redenominated_history(origin, STEP_US - 20 * HOUR_US..STEP_US).await.lab;
+    let lab = with_redenominated_history(origin, STEP_US - 20 * Micros::HOUR..STEP_US).await.lab;
     let [found] = &breaks(&lab).await[..] else { panic!("not one break") };
-    assert_eq!((found.time.0 * 1000, found.cause), (STEP_US, Some(BreakCause::Pause)));
+    assert_eq!((found.time.micros(), found.cause), (STEP_US, Some(BreakCause::Pause)));
     let row = factors(&lab).await;
     assert!(row.return_7d.is_none() && row.rsi.is_none() && row.return_24h.is_some(), "{row:?}");
     assert!(row.qualities.return_24h_quality < Some(Quality::Unknown), "{row:?}");

@@ -3,6 +3,7 @@
 use super::quality::{run_import_job, start_workers};
 use super::*;
 use cryptorun_archive::interval::Interval;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_worker::api::STALL_MAX;
 use cryptorun_worker::testkit::START_MS;
 use cryptorun_worker::testkit::imports::{candle_batch, daily};
@@ -18,9 +19,14 @@ const DOWNLOAD: &str = "/v1/data/candles?symbols=OLD/USD&since=100d";
 async fn stalled_downloads_get_a_share_and_a_deadline_and_others_are_served() {
     let (lab, today) = (start_workers(10, &["BTC/USD"]).await, START_MS / 86_400_000);
     // One candle in four minutes, so that the download is long for its rows.
-    let (mut group, first_us) = (daily("OLD/USD", 7..7 + ROWS), (today - 90) * 86_400_000_000);
-    group.rows.iter_mut().zip(0..).for_each(|(row, at)| row.open_us = first_us + at * 240_000_000);
-    (group.interval, group.covers[0]) = (Interval::Minute, first_us..first_us + ROWS * 240_000_000);
+    let (mut group, first_us) = (daily("OLD/USD", 7..7 + ROWS), Micros::days(today - 90));
+    group
+        .rows
+        .iter_mut()
+        .zip(0..)
+        .for_each(|(row, at)| row.open_us = first_us + Micros::mins(4 * at));
+    (group.interval, group.covers[0]) =
+        (Interval::Minute, first_us..first_us + Micros::mins(4 * ROWS));
     run_import_job(&lab, ImportJob::Candles(candle_batch(1, vec![group])), 5, &["BTC/USD"]).await;
     let (api, _folder) = api_of(lab.site(EAST).shared);
     let get = |name, path| send(&api, user(name), Method::GET, path);
@@ -81,7 +87,7 @@ async fn streams_that_resume_together_each_get_their_own_trades_once() {
         // A stream from another region's id begins a minute earlier.
         let state = lab.state();
         let issued = state.venue_trades.iter().filter(|it| {
-            symbols.contains(it.source.symbol.as_str()) && it.at_us >= since_us - 60_000_000
+            symbols.contains(it.source.symbol.as_str()) && it.at_us >= Micros(since_us - 60_000_000)
         });
         assert_eq!(sent, Vec::from_iter(issued.map(|it| (it.source.symbol.to_string(), it.id))));
     };

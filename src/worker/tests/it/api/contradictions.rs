@@ -1,7 +1,7 @@
 //! Tests that a file never overrules the venue, whichever of the two is stored first.
 
 use super::fetches::send_as_admin;
-use super::origins::{HOUR_US, LIVE_US, MINUTE_US, Market};
+use super::origins::{LIVE_US, Market};
 use super::quality::{get, import};
 use super::*;
 use cryptorun_archive::import::candle_batch::CandleGroup;
@@ -9,6 +9,7 @@ use cryptorun_archive::import::{batch, candle_batch};
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::{DataCandles, DataFactors};
 use cryptorun_archive::tables::candles::CandleOrigin;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::Quality;
 use cryptorun_worker::ingest::model::Trade;
 use cryptorun_worker::testkit::{START_MS, WEST};
@@ -17,7 +18,7 @@ use serde_json::Value;
 use std::ops::Range;
 
 /// Noon, five days ago. The venue has only hourly candles of that day.
-const NOON_US: u64 = START_MS * 1000 - 128 * HOUR_US;
+const NOON_US: Micros = Micros(START_MS * 1000 - 128 * Micros::HOUR.0);
 
 async fn send_candles(market: &Market, group: CandleGroup, options: &str) -> (u16, Value) {
     let route = format!("import/candles?name=file{options}");
@@ -26,7 +27,7 @@ async fn send_candles(market: &Market, group: CandleGroup, options: &str) -> (u1
 
 /// Returns the trades of seven hours without those of an `outage`, given in minutes, with consecutive ids.
 fn recorded(market: &Market, outage: Range<u64>, first_id: u64) -> Vec<Trade> {
-    let minute = |it: &Trade| it.at_us.wrapping_sub(NOON_US) / MINUTE_US;
+    let minute = |it: &Trade| Micros(it.at_us.0.wrapping_sub(NOON_US.0)).minute().0;
     let seen = market.earlier.iter().filter(|it| minute(it) < 420 && !outage.contains(&minute(it)));
     seen.zip(first_id..).map(|(it, id)| Trade { id, ..it.clone() }).collect()
 }
@@ -35,10 +36,10 @@ fn recorded(market: &Market, outage: Range<u64>, first_id: u64) -> Vec<Trade> {
 async fn contradicting_files_are_refused_with_their_cause() {
     let market = Market::start().await;
     market.fetch(9).await;
-    let right = market.group(Interval::Minute, NOON_US..NOON_US + 24 * HOUR_US);
+    let right = market.group(Interval::Minute, NOON_US..NOON_US + 24 * Micros::HOUR);
     let mut late = right.clone();
-    late.rows.iter_mut().for_each(|it| it.open_us += 9 * HOUR_US);
-    late.covers[0].end += 9 * HOUR_US;
+    late.rows.iter_mut().for_each(|it| it.open_us += 9 * Micros::HOUR);
+    late.covers[0].end += 9 * Micros::HOUR;
     let (status, body) = send_candles(&market, late, "&skip_conflicts=true").await;
     assert!(status == 409 && body.to_string().contains("--zone +09:00"), "{body}");
 
@@ -49,7 +50,8 @@ async fn contradicting_files_are_refused_with_their_cause() {
     let (status, body) = send_as_admin(&market.lab, EAST, "POST", "import", numbered).await;
     assert!(status == 409 && body.to_string().contains("row numbers"), "{body}");
 
-    let mut live = market.group(Interval::Minute, LIVE_US + 2 * MINUTE_US..LIVE_US + 4 * MINUTE_US);
+    let mut live =
+        market.group(Interval::Minute, LIVE_US + 2 * Micros::MINUTE..LIVE_US + 4 * Micros::MINUTE);
     live.rows.iter_mut().for_each(|it| it.volume *= 1_000);
     let (status, body) = send_candles(&market, live, "").await;
     assert!(status == 409 && body.to_string().contains("--volume quote"), "{body}");
@@ -62,7 +64,7 @@ async fn contradicting_files_are_refused_with_their_cause() {
     let (_, body) = send_candles(&market, odd, "&skip_conflicts=true").await;
     assert_eq!(
         body[0]["conflicting"],
-        market.trades(&(NOON_US..NOON_US + HOUR_US)).len(),
+        market.trades(&(NOON_US..NOON_US + Micros::HOUR)).len(),
         "{body}"
     );
     let quarters = market.candles(Interval::QuarterHour).await;
@@ -81,13 +83,13 @@ async fn candles_that_are_fetched_later_overrule_imported_ids() {
             let rows = market.candles(interval).await;
             assert!(interval != Interval::Hour || rows.iter().all(|it| it.complete == it.closed));
         }
-        let (since, until) = (NOON_US / 1000, (NOON_US + 7 * HOUR_US) / 1000);
+        let (since, until) = (NOON_US / 1000, (NOON_US + 7 * Micros::HOUR) / 1000);
         let path = format!("/v1/data/factors?since={since}&until={until}&every=15m");
         let rows = get::<DataFactors>(&market.lab, WEST, &path).await.rows;
         let priced: Vec<_> = rows.iter().filter(|it| !it.reason.contains("price")).collect();
         assert!(priced.len() > 10, "{rows:?}");
         for row in priced {
-            let last = market.trades(&(0..row.as_of.0 * 1000)).pop().unwrap();
+            let last = market.trades(&(Micros::ZERO..row.as_of.micros())).pop().unwrap();
             assert_eq!(row.price, last.0 as f64 / 10.0, "{row:?}");
         }
     }
@@ -97,7 +99,7 @@ async fn candles_that_are_fetched_later_overrule_imported_ids() {
 async fn ids_from_one_prove_nothing_until_the_venue_agrees() {
     let market = Market::start().await;
     import(&market.lab, 2, Some(&recorded(&market, 240..420, 1))).await;
-    let path = format!("/v1/data/candles?since={}&limit=1", (NOON_US + HOUR_US) / 1000);
+    let path = format!("/v1/data/candles?since={}&limit=1", (NOON_US + Micros::HOUR) / 1000);
     let quality = async || get::<DataCandles>(&market.lab, WEST, &path).await.rows[0].quality;
     assert_eq!(quality().await, Some(Quality::Provisional));
     market.fetch(9).await;

@@ -1,11 +1,12 @@
 //! Tests of factors across origins, for past times, and with filters.
 
-use super::origins::{BTC, HOUR_US, LIVE_US, MINUTE_US, Market};
+use super::origins::{BTC, LIVE_US, Market};
 use super::quality::{factors, get, import, start_workers};
 use super::*;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::{DataFactors, FactorRow};
 use cryptorun_archive::tables::candles::CandleOrigin;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::Quality;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_worker::ingest::model::Trade;
@@ -36,16 +37,17 @@ async fn fetched_history_gives_every_factor() {
     let market = Market::start().await;
     market.fetch(9).await;
     let row = factors(&market.lab).await;
-    let (as_of, hour) = (row.as_of.0 * 1000, Interval::Hour.floor(row.as_of.0 * 1000));
-    assert_eq!(as_of, LIVE_US + 4 * MINUTE_US);
-    let price_before = |at_us: u64| market.trades(&(0..at_us)).last().unwrap().0 as f64 / 10.0;
+    let (as_of, hour) = (row.as_of.micros(), Interval::Hour.floor(row.as_of.micros()));
+    assert_eq!(as_of, LIVE_US + 4 * Micros::MINUTE);
+    let price_before =
+        |at_us: Micros| market.trades(&(Micros::ZERO..at_us)).last().unwrap().0 as f64 / 10.0;
     assert_eq!(row.price, price_before(as_of));
     let change_since = |at_us| row.price / price_before(at_us) - 1.0;
-    assert_close(row.return_1h, change_since(as_of - HOUR_US));
-    assert_close(row.return_4h, change_since(as_of - 4 * HOUR_US));
-    assert_close(row.return_24h, change_since(hour - 24 * HOUR_US));
-    assert_close(row.return_7d, change_since(hour - 168 * HOUR_US));
-    let day = market.trades(&(hour - 24 * HOUR_US..hour));
+    assert_close(row.return_1h, change_since(as_of - Micros::HOUR));
+    assert_close(row.return_4h, change_since(as_of - 4 * Micros::HOUR));
+    assert_close(row.return_24h, change_since(hour - 24 * Micros::HOUR));
+    assert_close(row.return_7d, change_since(hour - 168 * Micros::HOUR));
+    let day = market.trades(&(hour - 24 * Micros::HOUR..hour));
     assert_close(row.turnover_24h, day.iter().map(|it| (it.0 * it.1) as f64 / 1000.0).sum());
     assert!(
         [row.return_12h, row.rsi, row.atr, row.vwap, row.relative_volume]
@@ -58,10 +60,10 @@ async fn fetched_history_gives_every_factor() {
         (row.quality, row.origin, &*row.status),
         (Some(Quality::Provisional), CandleOrigin::Venue, "trading")
     );
-    assert_eq!(row.last_trade, Some(WallTime((as_of - MINUTE_US) / 1000)));
+    assert_eq!(row.last_trade, Some((as_of - Micros::MINUTE).wall()));
 
     // Every period begins with an hourly candle then, so nothing is estimated.
-    let full_hour = row_as_of(&market.lab, WallTime(hour / 1000)).await;
+    let full_hour = row_as_of(&market.lab, hour.wall()).await;
     assert_eq!((full_hour.complete, full_hour.revised, full_hour.rsi), (true, true, row.rsi));
 }
 
@@ -107,19 +109,19 @@ async fn first_request_to_an_idle_worker_gets_current_factors() {
 #[tokio::test(start_paused = true)]
 async fn price_before_the_oldest_minutes_comes_from_longer_candles() {
     let market = Market::start().await;
-    let (end, as_of) = (LIVE_US + 2 * MINUTE_US, LIVE_US - 22 * MINUTE_US);
+    let (end, as_of) = (LIVE_US + 2 * Micros::MINUTE, LIVE_US - 22 * Micros::MINUTE);
     // The minutes begin two before the start of the four-hour return, and neither has a trade.
-    let at_us = as_of - 4 * HOUR_US;
-    assert!(market.trades(&(at_us - 2 * MINUTE_US..at_us)).is_empty());
+    let at_us = as_of - 4 * Micros::HOUR;
+    assert!(market.trades(&(at_us - 2 * Micros::MINUTE..at_us)).is_empty());
     let starts = [
-        (Interval::Minute, at_us - 2 * MINUTE_US),
-        (Interval::FiveMinutes, end - 10 * HOUR_US),
-        (Interval::Hour, end - 50 * HOUR_US),
+        (Interval::Minute, at_us - 2 * Micros::MINUTE),
+        (Interval::FiveMinutes, end - 10 * Micros::HOUR),
+        (Interval::Hour, end - 50 * Micros::HOUR),
     ];
     let groups = starts.map(|(interval, start)| market.group(interval, start..end));
     market.store(1, CandleOrigin::Venue, groups.into()).await;
-    let row = row_as_of(&market.lab, WallTime(as_of / 1000)).await;
-    let earlier = market.trades(&(0..at_us)).last().unwrap().0 as f64 / 10.0;
+    let row = row_as_of(&market.lab, as_of.wall()).await;
+    let earlier = market.trades(&(Micros::ZERO..at_us)).last().unwrap().0 as f64 / 10.0;
     assert_close(row.return_4h, row.price / earlier - 1.0);
     assert!(!row.reason.contains("return_4h"), "{row:?}");
 }
@@ -160,9 +162,9 @@ async fn a_fetched_candle_revises_only_the_rows_after_its_end() {
     lab.run(5 * 60, &[BTC]).await;
     let late = factors(lab).await;
     // It ends at 21:10, between the two rows.
-    let end = hour + 70 * MINUTE_US;
-    assert!((early.as_of.0 * 1000..=late.as_of.0 * 1000).contains(&end), "{early:?} {late:?}");
-    let group = market.group(Interval::FiveMinutes, end - 5 * MINUTE_US..end);
+    let end = hour + 70 * Micros::MINUTE;
+    assert!((early.as_of.micros()..=late.as_of.micros()).contains(&end), "{early:?} {late:?}");
+    let group = market.group(Interval::FiveMinutes, end - 5 * Micros::MINUTE..end);
     market.store(2, CandleOrigin::Venue, vec![group]).await;
     assert_eq!(timeless(&row_as_of(lab, early.as_of).await), early);
     assert!(row_as_of(lab, late.as_of).await.revised);
@@ -171,11 +173,11 @@ async fn a_fetched_candle_revises_only_the_rows_after_its_end() {
 #[tokio::test(start_paused = true)]
 async fn a_range_has_rows_only_where_the_pair_has_data() {
     let market = Market::start().await;
-    let day = Interval::Day.floor(LIVE_US) - 12 * 24 * HOUR_US;
-    let group = market.group(Interval::Hour, day..day + 48 * HOUR_US);
+    let day = Interval::Day.floor(LIVE_US) - 12 * 24 * Micros::HOUR;
+    let group = market.group(Interval::Hour, day..day + 48 * Micros::HOUR);
     market.store(2, CandleOrigin::File, vec![group]).await;
     let found = rows(&market.lab, "since=1970-01-01&until=1d&every=12h").await;
-    let hours: Vec<_> = found.iter().map(|it| (it.as_of.0 * 1000 - day) / HOUR_US).collect();
+    let hours: Vec<_> = found.iter().map(|it| (it.as_of.micros() - day) / Micros::HOUR).collect();
     assert_eq!(hours, [12, 24, 36, 48]);
     assert!(
         found.iter().all(|it| it.status == "imported" && it.revised && !it.complete),
@@ -188,7 +190,8 @@ async fn a_range_has_rows_only_where_the_pair_has_data() {
 async fn imported_pairs_are_listed_last_and_filters_select_rows() {
     let market = Market::start().await;
     market.fetch(9).await;
-    let mut old = market.group(Interval::Hour, LIVE_US - 400 * HOUR_US..LIVE_US - 100 * HOUR_US);
+    let mut old =
+        market.group(Interval::Hour, LIVE_US - 400 * Micros::HOUR..LIVE_US - 100 * Micros::HOUR);
     old.symbol = source("ADA/USD").symbol;
     for row in &mut old.rows {
         (row.symbol, row.quote_volume) = (old.symbol.clone(), row.quote_volume.map(|it| it * 1000));
@@ -198,7 +201,7 @@ async fn imported_pairs_are_listed_last_and_filters_select_rows() {
     let lab = &market.lab;
     let all: DataFactors = get(lab, WEST, "/v1/data/factors?sort=turnover_24h").await;
     let [live, imported] = &all.rows[..] else { panic!("{all:?}") };
-    assert_eq!((&*imported.status, imported.as_of.0 * 1000), ("imported", end_us));
+    assert_eq!((&*imported.status, imported.as_of.micros()), ("imported", end_us));
     assert!(imported.return_7d.is_some() && imported.turnover_24h > live.turnover_24h);
     assert!(all.origin.quality == live.quality && all.origin.staleness < Millis::secs(90));
 
@@ -230,17 +233,18 @@ async fn imported_pairs_are_listed_last_and_filters_select_rows() {
 #[tokio::test(start_paused = true)]
 async fn factors_of_imported_trades_end_with_their_last_whole_minute() {
     let lab = start_workers(100, &[BTC]).await;
-    let (like, end_us) = (lab.state().venue_trades[0].clone(), START_MS * 1000 - 50 * HOUR_US);
+    let (like, end_us) =
+        (lab.state().venue_trades[0].clone(), Micros(START_MS * 1000) - 50 * Micros::HOUR);
     let trade = |id: u64| Trade {
         source: source("ADA/USD"),
         id,
-        at_us: end_us - (100 - id) * 20 * MINUTE_US,
+        at_us: end_us - (100 - id) * 20 * Micros::MINUTE,
         price: 1_000 + id.cast_signed(),
         ..like.clone()
     };
     import(&lab, 1, Some(&(1..=100).map(trade).collect::<Vec<_>>())).await;
     let row = rows(&lab, "symbol=ADA/USD").await.remove(0);
-    assert_eq!((&*row.status, row.as_of.0 * 1000, row.price), ("imported", end_us, 109.9));
+    assert_eq!((&*row.status, row.as_of.micros(), row.price), ("imported", end_us, 109.9));
     assert_close(row.return_24h, 109.9 / 102.7 - 1.0);
-    assert_eq!(row.last_trade, Some(WallTime((end_us - 20 * MINUTE_US) / 1000)));
+    assert_eq!(row.last_trade, Some((end_us - 20 * Micros::MINUTE).wall()));
 }

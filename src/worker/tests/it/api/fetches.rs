@@ -10,6 +10,7 @@ use cryptorun_archive::interval::Interval;
 use cryptorun_archive::tables::external;
 use cryptorun_core::model::config::market::{Assignment, Listing, Market};
 use cryptorun_core::model::users::Role;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_platform::clock::TokioClock;
 use cryptorun_platform::net::Peer;
@@ -85,13 +86,13 @@ impl Web for Kraken {
             }
             "/0/public/Trades" if query.contains("SOL") => {
                 let listed = self.listed.lock().unwrap();
-                let page = listed.iter().filter(|it| it.at_us * 1000 > number("since="));
+                let page = listed.iter().filter(|it| it.at_us * 1000 > Micros(number("since=")));
                 let text =
                     |units, scale| format!("{}", units as f64 / 10_f64.powi(i32::from(scale)));
                 let row = |it: &Trade| {
                     let (price, qty) = (text(it.price, it.price_scale), text(it.qty, it.qty_scale));
                     let side = if it.taker == Side::Buy { "b" } else { "s" };
-                    json!([price, qty, it.at_us as f64 / 1e6, side, "l", "", it.id])
+                    json!([price, qty, it.at_us.0 as f64 / 1e6, side, "l", "", it.id])
                 };
                 let last = listed.last().unwrap().at_us * 1000;
                 json!({"result": {"X": page.map(row).collect::<Value>(), "last": last}})
@@ -213,12 +214,13 @@ impl Lab {
         let mut minutes = Vec::new();
         for row in files.unwrap().into_iter().flat_map(|file| read(file).unwrap()) {
             let (minute, unit) = (row.open_us / 60_000_000, 10_i128.pow(18));
-            let close = i128::from(close_of(minute, interval.minutes()).expect("no filler")) * unit;
+            let close =
+                i128::from(close_of(minute.0, interval.minutes()).expect("no filler")) * unit;
             assert_eq!(
                 (row.open, row.high, row.low, row.close, row.volume, row.trades),
                 (100 * unit, 200 * unit, 50 * unit, close, unit / 2, Some(3))
             );
-            minutes.push(minute);
+            minutes.push(minute.0);
         }
         minutes.sort_unstable();
         minutes

@@ -6,15 +6,14 @@ use cryptorun_archive::delta::note::ImportNote;
 use cryptorun_archive::import::candle_batch::CandleGroup;
 use cryptorun_archive::imports::{ImportPhase, ImportStatus};
 use cryptorun_core::model::reconcile::{Order, digest};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_worker::replication::forks;
-use cryptorun_worker::testkit::imports::{
-    DAY_US, candle_batch, daily, stored_candles, stored_spans,
-};
+use cryptorun_worker::testkit::imports::{candle_batch, daily, stored_candles, stored_spans};
 use cryptorun_worker::testkit::{EU, REGIONS, START_MS, WEST};
 use cryptorun_worker::tiers::cold::import::{BatchImportError, BatchOrder, ImportJob};
 
 const BTC: &str = "BTC/USD";
-const TODAY: u64 = START_MS * 1000 / DAY_US;
+const TODAY: u64 = START_MS * 1000 / Micros::DAY.0;
 
 /// Submits a job to the writer as the routes do, while the workers run.
 async fn submit(lab: &TestWorkers, job: ImportJob) -> Result<(), BatchImportError> {
@@ -78,7 +77,10 @@ async fn batches_in_flight_are_stored_in_order_and_none_after_a_refused_one() {
     assert_eq!((first.unwrap(), second.unwrap()), ((10, 0), (5, 5)));
     assert!(matches!(third, Err(BatchImportError::ConflictingCandle { .. })), "{third:?}");
     assert!(matches!(fourth, Err(BatchImportError::OutOfOrder(2))), "{fourth:?}");
-    assert_eq!(stored_candles(&east.tables().cold, BTC, 0..u64::MAX), days(30, 15).rows);
+    assert_eq!(
+        stored_candles(&east.tables().cold, BTC, Micros::ZERO..Micros::MAX),
+        days(30, 15).rows
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -109,7 +111,11 @@ async fn forked_candles_are_merged_with_their_spans_and_their_import() {
         lab.run(15, &[]).await;
         for region in REGIONS {
             let cold = lab.site(region).tables().cold.clone();
-            assert_eq!(stored_candles(&cold, BTC, 0..u64::MAX), group.rows, "{region}");
+            assert_eq!(
+                stored_candles(&cold, BTC, Micros::ZERO..Micros::MAX),
+                group.rows,
+                "{region}"
+            );
             assert_eq!(stored_spans(&cold, u64::MAX), [(TODAY - 50, TODAY)]);
             assert_eq!(state(&lab, region).await, "stored");
         }
@@ -123,6 +129,9 @@ async fn external_candles_and_their_spans_expire_by_the_day() {
     lab.state().retention.insert(cold(), Millis::days(5));
     lab.run(60, &[BTC]).await;
     let cold = lab.site(EU).tables().cold.clone();
-    assert_eq!(stored_candles(&cold, BTC, 0..u64::MAX), daily(BTC, TODAY - 5..TODAY).rows);
+    assert_eq!(
+        stored_candles(&cold, BTC, Micros::ZERO..Micros::MAX),
+        daily(BTC, TODAY - 5..TODAY).rows
+    );
     assert_eq!(stored_spans(&cold, u64::MAX), [(TODAY - 5, TODAY)]);
 }

@@ -1,10 +1,11 @@
 //! Tests that factors from kept hourly candles equal those that are computed from the stores.
 
-use super::origins::{BTC, HOUR_US, LIVE_US, Market};
+use super::origins::{BTC, LIVE_US, Market};
 use super::quality::import;
 use super::*;
 use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::responses::FactorRow;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_worker::query::factors::{LatestFactors, Memberships, compute_latest};
 use cryptorun_worker::query::reads::ReadableScopes;
 use cryptorun_worker::storage::fenced_log::store::Store;
@@ -33,7 +34,7 @@ async fn only_changed_hours_are_read_again() {
     assert_eq!(compare(lab, &mut kept).await.0.rsi, None);
 
     let mut trades = Vec::from_iter(
-        market.earlier.iter().filter(|it| it.at_us > LIVE_US - 10 * HOUR_US).cloned(),
+        market.earlier.iter().filter(|it| it.at_us > LIVE_US - 10 * Micros::HOUR).cloned(),
     );
     trades.iter_mut().rev().zip((1..=100).rev()).for_each(|(trade, id)| trade.id = id);
     import(lab, 2, Some(&trades)).await;
@@ -49,7 +50,7 @@ async fn only_changed_hours_are_read_again() {
     assert!(later.as_of > fetched.as_of && read == 0, "{read} hours for {later:?}");
 
     // The last minute of the closed hour is withheld, and then replaced outside the log.
-    let (site, open_us) = (lab.site(WEST), LIVE_US + 120_000_000);
+    let (site, open_us) = (lab.site(WEST), LIVE_US + Micros::mins(2));
     site.candles().damage().add(DamagedRow {
         source: Some(source(BTC)),
         open_us,
@@ -58,7 +59,8 @@ async fn only_changed_hours_are_read_again() {
     assert_eq!(compare(lab, &mut kept).await.0.rsi, None);
     for added in [0, 1_000] {
         site.candles().query_blocking(|store| {
-            let mut candle = store.candles(&source(BTC), open_us, u64::MAX, 1).unwrap().remove(0);
+            let mut candle =
+                store.candles(&source(BTC), open_us, Micros::MAX, 1).unwrap().remove(0);
             candle.high += added;
             store
                 .repair(store.position(), &[((source(BTC), open_us), Some(candle))].into(), None)
@@ -76,7 +78,7 @@ async fn late_trades_reach_an_hour_that_has_closed() {
     lab.start(WEST, BTC);
     [warm(), cold()].iter().for_each(|scope| lab.grant(scope, WEST));
     lab.run(150, &[BTC]).await;
-    let at_us = lab.now().0 * 1000;
+    let at_us = lab.now().micros();
     let late = lab.state().issue_trade(source(BTC), at_us);
     for step in 0..60 {
         if step == 25 {

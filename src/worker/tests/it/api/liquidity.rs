@@ -4,6 +4,7 @@ use super::*;
 use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::tables::liquidity::{self, HotLiquidity, Liquidity};
 use cryptorun_core::model::config::market::Listing;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_platform::disk::Disk;
 use cryptorun_worker::testkit::{WEST, source};
 use cryptorun_worker::tiers::cold::LIQUIDITY;
@@ -36,7 +37,8 @@ async fn the_holders_samples_reach_the_table_of_every_region_once() {
     lab.run(5, &["BTC/USD"]).await;
     let (east, minute) = (lab.site(EAST), lab.now().0 / 60_000 - 1);
     let depths = Default::default();
-    let sample = Liquidity { at_us: 0, spread_bps: 1.5, spread_mean_bps: Some(2.5), depths };
+    let sample =
+        Liquidity { at_us: Micros::ZERO, spread_bps: 1.5, spread_mean_bps: Some(2.5), depths };
     let pairs = ["BTC/USD", "ETH/USD"].map(|symbol| (source(symbol), sample));
     east.shared.hot.liquidity.record(minute, pairs);
     lab.run(20, &["BTC/USD"]).await;
@@ -52,6 +54,6 @@ async fn the_holders_samples_reach_the_table_of_every_region_once() {
     };
     let bytes = west.disk.read(format!("cold-global/liquidity/{}", file.path()).as_ref()).unwrap();
     let rows = liquidity::read(bytes::Bytes::from(bytes), &Selection::everything()).unwrap();
-    let expected = Liquidity { at_us: minute * 60_000_000, ..sample };
+    let expected = Liquidity { at_us: Micros(minute * 60_000_000), ..sample };
     assert_eq!(rows, [("kraken:BTC/USD".to_owned(), expected)]);
 }

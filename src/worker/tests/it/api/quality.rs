@@ -4,6 +4,7 @@ use super::*;
 use cryptorun_archive::delta::note::ImportNote;
 use cryptorun_archive::import::batch::format_import_id;
 use cryptorun_archive::responses::{DataCandle, DataCandles, DataFactors, DataTrades, FactorRow};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::Quality;
 use cryptorun_core::wire::{Candles as WarmCandles, CoverageState, SourceCoverage};
 use cryptorun_worker::ingest::ids::IdSet;
@@ -17,7 +18,6 @@ use serde::de::DeserializeOwned;
 use std::sync::atomic::Ordering;
 
 const BTC: &str = "BTC/USD";
-const HOUR_US: u64 = 3_600_000_000;
 
 pub(super) async fn get<T: DeserializeOwned>(lab: &TestWorkers, region: &str, path: &str) -> T {
     let (api, _folder) = api_of(lab.site(region).shared);
@@ -33,7 +33,7 @@ pub(super) async fn candles(lab: &TestWorkers, interval: &str, minutes: u64) -> 
     let found: DataCandles =
         get(lab, WEST, &format!("/v1/data/candles?interval={interval}&since=30d")).await;
     for row in found.rows.iter().filter(|row| row.complete) {
-        let times = row.time.0 * 1000..(row.time.0 + minutes * 60_000) * 1000;
+        let times = row.time.micros()..Micros((row.time.0 + minutes * 60_000) * 1000);
         let listed = lab.state().venue_trades.iter().filter(|it| times.contains(&it.at_us)).count();
         assert_eq!(
             (row.trades, row.quality),
@@ -115,7 +115,12 @@ pub(crate) fn add_earlier_trades(
 ) -> Vec<Trade> {
     let like = lab.state().venue_trades.last().unwrap().clone();
     let trades: Vec<Trade> = marks
-        .map(|(id, at_us)| Trade { id, at_us, price: 9_000 + id.cast_signed(), ..like.clone() })
+        .map(|(id, at_us)| Trade {
+            id,
+            at_us: Micros(at_us),
+            price: 9_000 + id.cast_signed(),
+            ..like.clone()
+        })
         .collect();
     lab.state().venue_trades.splice(0..0, trades.clone());
     trades
@@ -203,7 +208,7 @@ async fn withheld_candles_are_listed_and_excluded_from_factors() {
     assert!(found.origin.staleness >= Millis::secs(400));
     let row = factors(&lab).await;
     let price =
-        lab.state().venue_trades.iter().rfind(|it| it.at_us < row.as_of.0 * 1000).unwrap().price;
+        lab.state().venue_trades.iter().rfind(|it| it.at_us < row.as_of.micros()).unwrap().price;
     assert_eq!((row.complete, row.price), (false, price as f64 / 10.0));
 
     lab.site(EAST).clock_offset_ms.store(0, Ordering::Relaxed);
@@ -303,7 +308,7 @@ async fn candle_spanning_an_import_is_complete_if_ids_are_contiguous() {
 async fn history_gap_nulls_factors_and_leaves_adjacent_candles_incomplete() {
     let lab = start_workers(30, &[]).await;
     lab.run(100, &[BTC]).await;
-    let marks = (1..=100).map(|id| (id, START_MS * 1000 - (101 - id) * 3 * HOUR_US));
+    let marks = (1..=100).map(|id| (id, START_MS * 1000 - (101 - id) * 3 * Micros::HOUR.0));
     let trades = add_earlier_trades(&lab, marks);
     import(&lab, 1, Some(&trades[..80])).await;
     let row = factors(&lab).await;
@@ -321,10 +326,10 @@ async fn history_gap_nulls_factors_and_leaves_adjacent_candles_incomplete() {
     import(&lab, 2, None).await;
     assert_eq!(incomplete().await, 2, "the candle before the gap is incomplete too");
 
-    let times = async |query: &str| -> Vec<u64> {
+    let times = async |query: &str| -> Vec<Micros> {
         let found: DataCandles =
             get(&lab, WEST, &format!("/v1/data/candles?interval=1h&{query}")).await;
-        found.rows.iter().map(|it| it.time.0 * 1000).collect()
+        found.rows.iter().map(|it| it.time.micros()).collect()
     };
     let listed =
         |range: std::ops::Range<usize>| trades[range].iter().map(|it| it.at_us).collect::<Vec<_>>();
@@ -337,9 +342,9 @@ async fn factors_are_null_until_imported_candles_are_built() {
     let lab = start_workers(30, &[]).await;
     lab.run(100, &[BTC]).await;
     // With a trade at every second midnight, the import affects the candles of more days than one rebuild step handles.
-    let midnight = START_MS * 1000 / (24 * HOUR_US) * 24 * HOUR_US;
-    let at_us = |id: u64| midnight - (101 - id).min(55) * 48 * HOUR_US + id;
-    let trades = add_earlier_trades(&lab, (1..=100).map(|id| (id, at_us(id))));
+    let midnight = Micros(START_MS * 1000).floor(Micros::DAY);
+    let at_us = |id: u64| midnight - (101 - id).min(55) * 48 * Micros::HOUR + Micros(id);
+    let trades = add_earlier_trades(&lab, (1..=100).map(|id| (id, at_us(id).0)));
     // The importing client requests one rebuild step and then stalls.
     let (reply_tx, _reply_rx) = tokio::sync::oneshot::channel();
     lab.site(EAST).tables().cold.imports.add(build_import_job(1, Some(&trades)), reply_tx).unwrap();

@@ -4,6 +4,7 @@ use super::quality::{add_earlier_trades, candles, get, import, start_workers};
 use super::*;
 use cryptorun_archive::responses::{DataCandles, DataTrades};
 use cryptorun_core::model::checks::Check;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::Quality;
 use cryptorun_core::wire::{Candles as WarmCandles, CoverageState, SourceCoverage};
 use cryptorun_worker::testkit::{REGIONS, START_MS, WEST, source, warm};
@@ -48,9 +49,15 @@ async fn expired_warm_candles_are_read_from_the_tables() {
     lab.grant(&warm(), WEST);
     lab.run(70, &[BTC]).await;
     let west = lab.site(WEST);
-    let stored =
-        west.candles().query_blocking(|it| it.candles(&source(BTC), 0, u64::MAX, 1)).unwrap();
-    assert_eq!(stored[0].open_us / 1000, START_MS + 15 * MINUTE_MS, "a new holder refills nothing");
+    let stored = west
+        .candles()
+        .query_blocking(|it| it.candles(&source(BTC), Micros::ZERO, Micros::MAX, 1))
+        .unwrap();
+    assert_eq!(
+        stored[0].open_us.wall().0,
+        START_MS + 15 * MINUTE_MS,
+        "a new holder refills nothing"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -91,13 +98,16 @@ async fn warm_candles_expire_by_default_only_if_the_tables_have_them() {
         lab.run(5 * 60, &[BTC]).await;
         let oldest = || {
             let store = lab.site(WEST).candles().clone();
-            store.query_blocking(|it| it.candles(&source(BTC), 0, u64::MAX, 1)).unwrap()[0].open_us
+            store
+                .query_blocking(|it| it.candles(&source(BTC), Micros::ZERO, Micros::MAX, 1))
+                .unwrap()[0]
+                .open_us
                 / 1000
         };
         for (days, is_due) in [(29, false), (2, true)] {
             tokio::time::advance(Duration::from_secs(days * 24 * 3600)).await;
             lab.run(120, &[BTC]).await;
-            assert_eq!(oldest() > START_MS, is_due && is_archived, "{days} {is_archived}");
+            assert_eq!(oldest() > Micros(START_MS), is_due && is_archived, "{days} {is_archived}");
         }
     }
 }

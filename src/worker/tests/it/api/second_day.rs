@@ -1,6 +1,6 @@
 //! Tests of the scan after a restart, a change of the universe, an absence and a partition.
 
-use super::origins::{BTC, HOUR_US, LIVE_US, MINUTE_US, Market};
+use super::origins::{BTC, LIVE_US, Market};
 use super::quality::{collect_events, factors, get, run_import_job, start_workers};
 use super::*;
 use crate::assignment::{add_back_after_a_long_absence, assign_all};
@@ -8,6 +8,7 @@ use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::{DataCandles, DataFactors, DataTrades};
 use cryptorun_archive::tables::candles::{CandleOrigin, TableCandle};
 use cryptorun_core::model::scope::PartitionWrites;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::Quality;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_worker::testkit::imports::{candle_batch, daily};
@@ -32,7 +33,7 @@ async fn first_scan_after_a_restart_has_the_history_without_any_peer() {
 #[tokio::test(start_paused = true)]
 async fn pair_of_another_venue_is_refused() {
     let market = Market::start().await;
-    let mut other = market.group(Interval::Hour, LIVE_US - 9 * HOUR_US..LIVE_US);
+    let mut other = market.group(Interval::Hour, LIVE_US - 9 * Micros::HOUR..LIVE_US);
     (other.venue, other.symbol) = ("okx".to_owned(), source(SOL).symbol);
     other.rows.iter_mut().for_each(|it| (it.venue, it.symbol) = ("okx".into(), source(SOL).symbol));
     market.store(1, CandleOrigin::File, vec![other]).await;
@@ -164,16 +165,16 @@ async fn pair_is_not_in_the_universe_before_its_addition() {
 async fn returned_pair_is_in_the_universe_before_its_first_trade() {
     let lab = add_back_after_a_long_absence().await;
     // The venue's candles give the absence its prices.
-    let (mut group, start_us) = (daily(SOL, 0..1), START_MS * 1000);
+    let (mut group, start_us) = (daily(SOL, 0..1), Micros(START_MS * 1000));
     let minute = |n| TableCandle {
-        open_us: start_us + n * MINUTE_US,
+        open_us: start_us + n * Micros::MINUTE,
         high: 9,
         origin: CandleOrigin::Venue,
         ..group.rows[0].clone()
     };
     group.rows = (0..4).map(minute).collect();
     group.interval = Interval::Minute;
-    group.covers = Vec::from_iter(Some(start_us..start_us + 4 * MINUTE_US));
+    group.covers = Vec::from_iter(Some(start_us..start_us + 4 * Micros::MINUTE));
     let batch = CandleBatch { origin: CandleOrigin::Venue, ..candle_batch(1, vec![group]) };
     run_import_job(&lab, ImportJob::Candles(batch), 3, &[BTC, SOL]).await;
 
@@ -206,8 +207,8 @@ async fn venues_candles_make_the_scan_fresh_while_trades_are_missing() {
     };
     assert!(age("factors").await > 420);
 
-    let gap = LIVE_US + 2 * MINUTE_US..lab.now().0 * 1000 - MINUTE_US;
-    let end = market.group(Interval::Minute, gap.start + 8 * MINUTE_US..gap.end);
+    let gap = LIVE_US + 2 * Micros::MINUTE..lab.now().micros() - Micros::MINUTE;
+    let end = market.group(Interval::Minute, gap.start + 8 * Micros::MINUTE..gap.end);
     market.store(2, CandleOrigin::Venue, vec![end]).await;
     assert!(age("candles?since=20m").await > 420, "some of these minutes are still missing");
     market.store(3, CandleOrigin::Venue, vec![market.group(Interval::Minute, gap)]).await;

@@ -2,6 +2,7 @@
 
 use super::*;
 use cryptorun_core::model::report::DiskState;
+use cryptorun_core::types::market_time::Micros;
 use rusqlite::Connection;
 use std::os::unix::fs::FileExt;
 
@@ -37,7 +38,7 @@ async fn shorten_warm_log(lab: &TestWorkers, region: &str) {
     let trade = async {
         for _ in 0..1290 {
             tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-            let (at_us, mut state) = (lab.now().0 * 1000, lab.state());
+            let (at_us, mut state) = (lab.now().micros(), lab.state());
             let trade = [state.issue_trade(source(BTC), at_us)];
             state.sites.keys().for_each(|region| state.deliver(region, &trade));
         }
@@ -137,7 +138,9 @@ async fn lost_store_serves_nothing_until_a_repair_source_is_reachable() {
     let path = store_path(&lab, WEST, &warm());
     lab.restart(WEST, BTC, |_| std::fs::remove_file(&path).unwrap()).await;
     lab.run(10, &[BTC]).await;
-    assert!(lab.site(WEST).candles().latest(&source(BTC), 0..u64::MAX, 9).await.is_err());
+    assert!(
+        lab.site(WEST).candles().latest(&source(BTC), Micros::ZERO..Micros::MAX, 9).await.is_err()
+    );
     for _ in 0..2 {
         assert!(lab.check(WEST, &warm(), Check::Storage).is_failure());
     }
@@ -208,13 +211,15 @@ async fn ranges_of_a_large_store_cover_every_row() {
     use cryptorun_worker::storage::fenced_log::store::{ExaminedTo, Recovery, StepResult, Store};
     use cryptorun_worker::tiers::warm::candle::Candle;
     use cryptorun_worker::tiers::warm::store::CandleStore;
-    const MINUTE_US: u64 = 60_000_000;
     let lab = start_file_backed_workers(&[EAST], "2s");
     lab.run(130, &[BTC]).await;
     let (like, store) =
         (lab.read_candles(EAST, BTC).await.0.remove(0), CandleStore::in_memory().unwrap());
     let candle = |n: u64| {
-        ((source(BTC), n * MINUTE_US), Some(Candle { open_us: n * MINUTE_US, ..like.clone() }))
+        (
+            (source(BTC), n * Micros::MINUTE),
+            Some(Candle { open_us: n * Micros::MINUTE, ..like.clone() }),
+        )
     };
     store.repair(store.position(), &(0..70_000).map(candle).collect(), None).unwrap();
     let pass = || {
@@ -230,11 +235,11 @@ async fn ranges_of_a_large_store_cover_every_row() {
     let (ExaminedTo::Row(cursor), StepResult::Intact) = (&positions[1], &end) else {
         panic!("{positions:?} {end:?}")
     };
-    let boundary = cursor.rsplit(' ').next().unwrap().parse::<u64>().unwrap() / MINUTE_US;
+    let boundary = Micros(cursor.rsplit(' ').next().unwrap().parse().unwrap()).minute().0;
     for minute in [0, boundary, boundary + 1, 69_999] {
         let flip = format!(
             "UPDATE candle SET revision = ~revision WHERE open_us = {}",
-            minute * MINUTE_US
+            minute * Micros::MINUTE
         );
         store.connection().execute_batch(&flip).unwrap();
         assert!(matches!(pass().1, StepResult::Damaged(_)), "minute {minute}");

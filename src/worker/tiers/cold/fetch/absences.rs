@@ -11,7 +11,7 @@ use cryptorun_archive::import::batch::format_import_id;
 use cryptorun_archive::imports::ImportPhase;
 use cryptorun_core::model::data_act::BY_HOLDER;
 use cryptorun_core::types::position::Hash;
-use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::time::Millis;
 
 /// Returns the note that begins the fetch of an absence which has none yet. Its id follows from the absence, so a
 /// cancelled or reverted fetch is not repeated.
@@ -37,8 +37,8 @@ pub(super) async fn next_absence(
         let stored = survey.trade_ids(&source);
         stored.first().filter(|first| *first < ids.first && !stored.contains_all(ids))?;
         let (from_us, to_us) = scope.ledger.times_around(&source, ids).into_inner();
-        let since = WallTime(from_us / 1000).max(survey.kept_from);
-        let until = WallTime(to_us / 1000 + 1).min(survey.now);
+        let since = from_us.wall().max(survey.kept_from);
+        let until = (to_us.wall() + Millis(1)).min(survey.now);
         let (kind, sources) = (FetchKind::Trades, vec![source.to_string()]);
         let plan = FetchPlan { kind, sources, since, until, ..FetchPlan::default() };
         let note = note_of(&id, BY_HOLDER, &plan);

@@ -3,7 +3,7 @@
 
 use super::progress::{ATTEMPTS_MAX, REFUSAL_RETRY_MAX, RETRY_FIRST};
 use crate::ingest::candles::UnusableCandle;
-use crate::ingest::ids::IdSet;
+use crate::ingest::ids::MinuteSet;
 use cryptorun_platform::backoff::exponential_delay;
 use tokio::time::Instant;
 
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 pub(super) struct Doubts(Vec<Doubt>);
 
 pub(super) struct Doubt {
-    pub minutes: IdSet,
+    pub minutes: MinuteSet,
     pub unusable: Option<UnusableCandle>,
     attempts: u32,
     retry_at: Instant,
@@ -20,7 +20,12 @@ pub(super) struct Doubt {
 
 impl Doubts {
     /// Records that a response for the `wanted` minutes has left the `unproven` ones.
-    pub fn record(&mut self, wanted: &IdSet, unproven: IdSet, unusable: Option<UnusableCandle>) {
+    pub fn record(
+        &mut self,
+        wanted: &MinuteSet,
+        unproven: MinuteSet,
+        unusable: Option<UnusableCandle>,
+    ) {
         let repeated = self.0.iter().filter(|it| !it.minutes.within(&unproven).is_empty());
         let attempts = repeated.map(|it| it.attempts).max().unwrap_or(0);
         self.0.iter_mut().for_each(|it| it.minutes = it.minutes.without(wanted));

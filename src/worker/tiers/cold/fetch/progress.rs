@@ -3,16 +3,18 @@
 //! Nothing here is durable. A new holder learns it again with a few requests.
 
 use super::doubts::{Doubt, Doubts};
-use super::needs::{COARSE, FINE, MINUTE_US, Need, Supply, base_interval, minutes, pages};
+use super::needs::{COARSE, FINE, Need, Supply, base_interval, minutes, pages};
 use super::ranks::{Rank, ScanNeeds};
 use super::requests::{Response, Task, Work};
 use super::survey::{END_OF_TIME, Survey};
 use crate::ingest::history::{HistoryError, TradeWalk};
+use crate::ingest::ids::MinuteSpan;
 use crate::ingest::model::{IdRange, Source, VenueId};
 use crate::ingest::series::SERIES_SPAN;
 use crate::tiers::cold::parse_source;
 use cryptorun_archive::fetch::{FetchKind, FetchPlan, FetchState, FetchStatus, Omission};
 use cryptorun_archive::interval::Interval;
+use cryptorun_core::types::market_time::Minute;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_platform::backoff::exponential_delay;
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,7 +49,7 @@ pub(super) struct Progress {
     /// The sources with fetched trades that contradict stored ones.
     pub conflicting: BTreeSet<String>,
     /// The minute before which the venue has listed no candle.
-    listed_from: BTreeMap<Source, BTreeMap<Interval, u64>>,
+    listed_from: BTreeMap<Source, BTreeMap<Interval, Minute>>,
     /// The requests that have failed last time. The interval is `None` for trades.
     setbacks: BTreeMap<(Source, Option<Interval>), Setback>,
     doubts: BTreeMap<(Source, Interval), Doubts>,
@@ -125,11 +127,12 @@ impl Progress {
                 None
             }
             (Work::Candles { interval, wanted }, Ok(response)) => {
-                let from = response.listed_from.unwrap_or(0);
+                let from = response.listed_from.unwrap_or(Minute::ZERO);
                 let known = self.listed_from.entry(task.source.clone()).or_default();
                 let known = known.entry(interval).or_default();
                 *known = from.max(*known);
-                let unproven = wanted.without(&response.covers).without(&minutes(0..from));
+                let unproven =
+                    wanted.without(&response.covers).without(&minutes(Minute::ZERO..from));
                 let doubts = self.doubts.entry((task.source, interval)).or_default();
                 doubts.record(&wanted, unproven, response.unusable);
                 None
@@ -168,12 +171,11 @@ impl Progress {
         let (supply, unrecorded) = (self.supply(source, survey), survey.unrecorded(source));
         let (now, closed_to) = (minute(survey.now), supply.closed_to(Interval::Minute));
         let is_untraded = unrecorded.contains(END_OF_TIME - 1);
-        let end =
-            if is_untraded { closed_to - closed_to % UNTRADED_REFRESH_MINUTES } else { now + 1 };
+        let end = if is_untraded { closed_to.floor(UNTRADED_REFRESH_MINUTES) } else { now + 1 };
         let wanted = unrecorded.within(&minutes(minute(plan.since - LOOKBACK_MARGIN)..end));
         let recent_from = minute(survey.now - FACTOR_SPAN - LOOKBACK_MARGIN);
         let recent = wanted.within(&minutes(recent_from..end));
-        let mut is_ready = !wanted.contains_any(IdRange { first: closed_to, last: END_OF_TIME });
+        let mut is_ready = !wanted.contains_any(MinuteSpan { first: closed_to, last: END_OF_TIME });
         if !is_ready {
             // The minute in which recording began is one more request, once it has closed.
             let (steps, wait) = outlook.waiting;
@@ -212,7 +214,7 @@ impl Progress {
         outlook: &mut Outlook,
     ) -> bool {
         let supply = self.supply(source, survey);
-        let requested = minutes(minute(plan.since)..(plan.until.0 * 1000).div_ceil(MINUTE_US));
+        let requested = minutes(minute(plan.since)..plan.until.micros().next_whole_minute());
         let interval = plan.interval.as_deref().and_then(|it| it.parse::<Interval>().ok());
         let intervals = match interval {
             Some(interval) => vec![base_interval(&supply.offer, interval)],
@@ -238,7 +240,7 @@ impl Progress {
         source: &Source,
         (supply, need): (&Supply, &Need),
         insists: bool,
-        rank: impl Fn(&Range<u64>) -> Rank,
+        rank: impl Fn(&Range<Minute>) -> Rank,
         outlook: &mut Outlook,
     ) -> Option<Rank> {
         let (offer, interval) = (&supply.offer, need.interval);
@@ -285,7 +287,7 @@ impl Progress {
         survey: &Survey,
         outlook: &mut Outlook,
     ) -> bool {
-        let times_us = plan.since.max(survey.kept_from).0 * 1000..plan.until.0 * 1000;
+        let times_us = plan.since.max(survey.kept_from).micros()..plan.until.micros();
         let walk = self.walks.get(source).cloned().unwrap_or_else(|| TradeWalk::new(times_us));
         let stored = survey.trade_ids(source);
         outlook.status.steps += 1_000;
@@ -420,6 +422,6 @@ fn describe_depth(venue: VenueId, supply: &Supply, interval: Option<Interval>) -
     }
 }
 
-fn minute(at: WallTime) -> u64 {
-    at.0 / 60_000
+fn minute(at: WallTime) -> Minute {
+    at.micros().minute()
 }

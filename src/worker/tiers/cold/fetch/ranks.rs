@@ -1,9 +1,10 @@
 //! Orders the pages of a look-back, so that a small budget of requests completes the scan first.
 
 use super::needs::{Need, Supply, minutes};
-use crate::ingest::ids::IdSet;
+use crate::ingest::ids::MinuteSet;
 use crate::ingest::rest::Priority;
 use cryptorun_archive::interval::Interval;
+use cryptorun_core::types::market_time::Minute;
 use std::ops::Range;
 
 /// A shorter page of a pair without any live trade only brings it up to date, which can wait.
@@ -31,10 +32,10 @@ pub(super) enum Rank {
 /// The candles that one source's factors still lack.
 pub(super) struct ScanNeeds {
     /// The first minute that any factor needs.
-    recent_from: u64,
+    recent_from: Minute,
     is_untraded: bool,
     /// For each of the [`SHORT_PERIODS`], the minutes around its start that are neither recorded nor stored.
-    lacking: [Option<IdSet>; 3],
+    lacking: [Option<MinuteSet>; 3],
     /// Whether one request returns all that the venue has of an interval.
     is_newest_only: bool,
 }
@@ -56,8 +57,8 @@ impl ScanNeeds {
     /// minutes from `recent_from` on.
     pub fn new(
         supply: &Supply,
-        (recent, recent_from): (&IdSet, u64),
-        factor_times: Range<u64>,
+        (recent, recent_from): (&MinuteSet, Minute),
+        factor_times: Range<Minute>,
         is_untraded: bool,
     ) -> Self {
         let lacking = SHORT_PERIODS.map(|period| {
@@ -77,8 +78,8 @@ impl ScanNeeds {
         self.is_newest_only && self.lacking[0].is_none() && self.lacking.iter().any(Option::is_some)
     }
 
-    pub fn rank(&self, need: &Need, page: &Range<u64>) -> Rank {
-        let length = page.end - page.start;
+    pub fn rank(&self, need: &Need, page: &Range<Minute>) -> Rank {
+        let length = page.end.since(page.start);
         let has_start = || {
             self.lacking.iter().flatten().any(|it| !it.within(&minutes(page.clone())).is_empty())
         };
@@ -99,7 +100,7 @@ impl ScanNeeds {
     }
 
     /// Returns the minutes around the starts of the returns that lack them.
-    pub fn lacking_minutes(&self) -> IdSet {
-        self.lacking.iter().flatten().flat_map(IdSet::ranges).collect()
+    pub fn lacking_minutes(&self) -> MinuteSet {
+        self.lacking.iter().flatten().flat_map(MinuteSet::ranges).collect()
     }
 }

@@ -1,9 +1,10 @@
 //! Sends one round of requests to a venue, and gathers the responses into batches for the tables.
 
-use super::needs::{MINUTE_US, minutes};
+use super::needs::minutes;
 use crate::ingest::candles::{CandleRequest, UnusableCandle, VenueCandle};
 use crate::ingest::history::{HistoryError, TradeHistory, TradeWalk};
 use crate::ingest::ids::IdSet;
+use crate::ingest::ids::MinuteSet;
 use crate::ingest::model::{Source, Trade};
 use crate::ingest::rest::{Priority, RestError};
 use crate::tiers::cold::to_table_trade;
@@ -12,7 +13,8 @@ use cryptorun_archive::import::candle_batch::{CandleGroup, check_candle};
 use cryptorun_archive::import::source::VenueName;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::tables::candles::{CandleOrigin, TableCandle};
-use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::market_time::Minute;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -41,7 +43,7 @@ pub(super) struct Task {
 #[derive(Clone)]
 pub(super) enum Work {
     /// The candles of the `wanted` minutes, which fit one page.
-    Candles { interval: Interval, wanted: IdSet },
+    Candles { interval: Interval, wanted: MinuteSet },
     /// The next page of `walk`, without the trades in `stored`.
     Trades { walk: TradeWalk, stored: IdSet },
 }
@@ -49,9 +51,9 @@ pub(super) enum Work {
 #[derive(Default)]
 pub(super) struct Response {
     /// The wanted minutes that have no candle besides `candles`.
-    pub covers: IdSet,
+    pub covers: MinuteSet,
     /// The minute before which the venue has no candle, if some wanted minutes are earlier.
-    pub listed_from: Option<u64>,
+    pub listed_from: Option<Minute>,
     /// The first wanted candle that was left out as unusable.
     pub unusable: Option<UnusableCandle>,
     candles: Vec<TableCandle>,
@@ -140,7 +142,7 @@ impl Round {
 
     /// Moves the fetched candles into one group per source and interval.
     pub fn take_candles(&mut self) -> Vec<CandleGroup> {
-        let mut all = BTreeMap::<(&Source, Interval), (IdSet, Vec<TableCandle>)>::new();
+        let mut all = BTreeMap::<(&Source, Interval), (MinuteSet, Vec<TableCandle>)>::new();
         for (task, result) in &mut self.0 {
             if let (Some(interval), Ok(response)) = (task.interval(), result)
                 && !response.covers.is_empty()
@@ -153,7 +155,7 @@ impl Round {
         let mut groups = Vec::new();
         for ((source, interval), (covers, mut rows)) in all {
             rows.sort_by_key(|it| it.open_us);
-            let covers = covers.ranges().map(|it| it.first * MINUTE_US..(it.last + 1) * MINUTE_US);
+            let covers = covers.ranges().map(|it| it.first.start()..it.last.end());
             let (venue, symbol) = (source.venue.to_string(), source.symbol.clone());
             groups.push(CandleGroup { venue, symbol, interval, covers: covers.collect(), rows });
         }
@@ -182,27 +184,27 @@ impl Round {
 async fn fetch_candles(
     history: &dyn TradeHistory,
     source: &Source,
-    (interval, wanted): (Interval, &IdSet),
+    (interval, wanted): (Interval, &MinuteSet),
     priority: Priority,
 ) -> Result<Response, HistoryError> {
     let Some((first, last)) = wanted.first().zip(wanted.last()) else {
         return Ok(Response::default());
     };
-    let times_us = first * MINUTE_US..(last + 1) * MINUTE_US;
+    let times_us = first.start()..last.end();
     let request = CandleRequest { minutes: interval.minutes(), times_us };
     let page = history.candles(source, request, priority).await?;
     let (mut covers, mut unusable) = (wanted.within(&page.covered_minutes), page.unusable);
     let mut candles: Vec<_> =
         page.candles.into_iter().map(|it| to_table_candle(source, it)).collect();
-    candles.retain(|it| covers.contains(it.open_us / MINUTE_US));
+    candles.retain(|it| covers.contains(it.open_us.minute()));
     // A candle that the table refuses would fail the batch of all other pairs too.
-    for bad in candles.extract_if(.., |it| check_candle(it, interval, u64::MAX).is_err()) {
-        let first = bad.open_us / MINUTE_US;
+    for bad in candles.extract_if(.., |it| check_candle(it, interval, Micros::MAX).is_err()) {
+        let first = bad.open_us.minute();
         covers = covers.without(&minutes(first..first + interval.minutes()));
-        let (at, fault) = (WallTime(bad.open_us / 1000), "its numbers do not fit the table");
+        let (at, fault) = (bad.open_us.wall(), "its numbers do not fit the table");
         unusable.get_or_insert(UnusableCandle { at, fault });
     }
-    let listed_from = page.offered_from_us.map(|at_us| at_us / MINUTE_US);
+    let listed_from = page.offered_from_us.map(|at_us| at_us.minute());
     Ok(Response { covers, listed_from, unusable, candles, trades: Vec::new() })
 }
 

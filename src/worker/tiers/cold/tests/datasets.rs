@@ -123,7 +123,7 @@ impl RandomWarmScope {
         }
         for candle in &rows {
             let symbol = SYMBOLS.iter().find(|it| **it == candle.source.symbol.as_str()).unwrap();
-            self.minutes.insert((symbol, candle.open_us / 60_000_000), candle.clone());
+            self.minutes.insert((symbol, (candle.open_us / 60_000_000).0), candle.clone());
         }
         self.write(rows).await;
         if self.random.below(4) > 0 {

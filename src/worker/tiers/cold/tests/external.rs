@@ -3,7 +3,7 @@
 use super::imports::Holder;
 use super::*;
 use crate::testkit::imports::{
-    DAY_US, batch, candle_batch, daily, group_with_ids, import_note, stored_candles, stored_spans,
+    batch, candle_batch, daily, group_with_ids, import_note, stored_candles, stored_spans,
 };
 use crate::tiers::cold::import::{BatchImportError, CandleBatch, ImportBatch, ImportJob};
 use cryptorun_archive::delta::note::ImportNote;
@@ -27,7 +27,7 @@ fn spans(site: &Site, versions: u64) -> Vec<(u64, u64)> {
 }
 
 fn all_candles(site: &Site) -> Vec<TableCandle> {
-    stored_candles(&site.cold, BTC, 0..u64::MAX)
+    stored_candles(&site.cold, BTC, Micros::ZERO..Micros::MAX)
 }
 
 fn states(site: &Site) -> Vec<String> {
@@ -53,7 +53,7 @@ async fn candles_of_many_pairs_fill_one_file_per_month_in_both_regions() {
     catch_up(&mut follower).await;
     let files = west.cold.live_files(EXTERNAL).await.unwrap();
     assert!(files.len() == 24 && files.iter().all(|it| it.date.ends_with("-01")), "{files:?}");
-    let mid_month = (FIRST_DAY + 45) * DAY_US..(FIRST_DAY + 100) * DAY_US;
+    let mid_month = (FIRST_DAY + 45) * Micros::DAY..(FIRST_DAY + 100) * Micros::DAY;
     assert_eq!(stored_candles(&west.cold, "C7/USD", mid_month), groups[7].rows[45..100]);
 
     let found = west.replica.scan(ScanOptions::default()).await.unwrap().remove(EXTERNAL).unwrap();
@@ -109,7 +109,7 @@ async fn a_revert_after_compaction_removes_only_the_rows_and_spans_of_its_import
 
     holder.revert(1).await;
     assert_eq!(all_candles(&east), [days(BTC, 20..21).rows, days(BTC, 40..50).rows].concat());
-    assert_eq!(stored_candles(&east.cold, "C9/USD", 0..u64::MAX).len(), 3);
+    assert_eq!(stored_candles(&east.cold, "C9/USD", Micros::ZERO..Micros::MAX).len(), 3);
     assert_eq!(spans(&east, u64::MAX), [(20, 21), (40, 50)]);
     assert_eq!((spans(&east, 1), spans(&east, 0)), (vec![(0, 40)], vec![]));
     let imports = east.cold.versions.run_query_blocking(|store| store.imports()).unwrap();

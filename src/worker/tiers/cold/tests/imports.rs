@@ -19,7 +19,8 @@ use tokio::sync::oneshot;
 fn group_without_ids(ids: impl IntoIterator<Item = u64>) -> Group {
     let mut group = group_with_ids(ids);
     change_each(&mut group, |it| (it.id, it.taker) = (synthetic_id_at(it.at_us), Taker::Unknown));
-    group.synthetic_id_ranges = vec![IdSpan { first: synthetic_id_at(0), last: u64::MAX }];
+    group.synthetic_id_ranges =
+        vec![IdSpan { first: synthetic_id_at(Micros::ZERO), last: u64::MAX }];
     group
 }
 
@@ -153,7 +154,7 @@ async fn a_live_trade_replaces_an_imported_row_and_outlasts_the_revert() {
     let (east, _, writer, _) = two_regions().await;
     let mut holder = Holder { site: &east, writer, token: token(1) };
     let mut old = group_with_ids(95..110);
-    change_each(&mut old, |it| (it.at_us, it.price) = (it.at_us - 400 * 86_400_000_000, 1));
+    change_each(&mut old, |it| (it.at_us, it.price) = (it.at_us - Micros(400 * 86_400_000_000), 1));
     holder.import(1, old).await;
     east.ingest_trades(100..120).await;
     east.commit(&mut holder.writer).await;
@@ -255,7 +256,7 @@ async fn csv_copies_are_replicated_and_removed_on_revert() {
     let mut holder =
         Holder { site: &east, writer: writer.with_csv(Duration::ZERO), token: token(1) };
     let mut old = group_with_ids(20..23);
-    change_each(&mut old, |it| it.at_us -= 4_000 * 86_400_000_000);
+    change_each(&mut old, |it| it.at_us -= Micros(4_000 * 86_400_000_000));
     holder.import(1, old).await;
     east.write(holder.writer.next_maintenance_write(token(1)).await.unwrap()).await;
     catch_up(&mut follower).await;

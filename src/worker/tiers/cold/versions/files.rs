@@ -12,6 +12,7 @@ use crate::tiers::cold::partition_date;
 use cryptorun_archive::delta::schema;
 use cryptorun_archive::delta::version::{DataFile, TableSettings, Version};
 use cryptorun_archive::tables::external;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::WallTime;
 use rusqlite::{Connection, OptionalExtension, Row, Transaction, params};
@@ -131,7 +132,7 @@ pub(super) fn put(
              VALUES (?1, ?2, ?3, ?4, {NOT_REPLACED}, 0, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12)"
         );
         let [bytes, rows, first, last] =
-            [bytes, rows, first_us, last_us].map(|it| it.cast_signed());
+            [*bytes, *rows, first_us.0, last_us.0].map(|it| it.cast_signed());
         let ((least, most), csv_of) = (symbols.clone().unzip(), csv_of.map(|it| it.0));
         let merged = version.rewrites_files();
         let values =
@@ -184,15 +185,14 @@ impl SqliteStore<VersionTable> {
         &self,
         table: &str,
         at: WallTime,
-        times_us: &Range<u64>,
+        times_us: &Range<Micros>,
     ) -> Result<Vec<DataFile>, StoreError> {
         /// Upper bound for query times, in the year 2255.
-        const LATEST_US: u64 = 1 << 53;
+        const LATEST_US: Micros = Micros(1 << 53);
         let [start, end] = [times_us.start, times_us.end].map(|it| it.min(LATEST_US));
         let partition =
             if table == external::TABLE { external::partition_start(start) } else { start };
-        let (first_day, last_day) =
-            (partition_date(WallTime(partition / 1000)), partition_date(WallTime(end / 1000)));
+        let (first_day, last_day) = (partition_date(partition.wall()), partition_date(end.wall()));
         let at = i64::try_from(at.0).unwrap_or(NOT_REPLACED - 1);
         let files = self.select_files(
             "name = ?1 AND date BETWEEN ?2 AND ?3 AND since <= ?4 AND +until > ?4 AND lost = 0
@@ -203,11 +203,11 @@ impl SqliteStore<VersionTable> {
     }
 
     /// Returns the start of the first partition for which a table ever had rows, in microseconds.
-    pub fn first_time(&self, table: &str) -> Result<Option<u64>, StoreError> {
+    pub fn first_time(&self, table: &str) -> Result<Option<Micros>, StoreError> {
         let first = "SELECT min(date) FROM file WHERE name = ?1";
         let first: Option<String> = self.select_first(first, [table], |row| row.get(0))?.flatten();
         let start = first.and_then(|date| WallTime::parse(&format!("{date}T00:00:00Z")).ok());
-        Ok(start.map(|at| at.0 * 1000))
+        Ok(start.map(|at| at.micros()))
     }
 
     /// Returns one day's files that were marked as lost.
@@ -328,8 +328,8 @@ impl SqliteStore<VersionTable> {
                 hash: Hash(row.get(1)?),
                 bytes: number(2)?,
                 rows: number(3)?,
-                first_us: number(4)?,
-                last_us: number(5)?,
+                first_us: Micros(number(4)?),
+                last_us: Micros(number(5)?),
                 symbols: row.get::<_, Option<String>>(9)?.zip(row.get(10)?),
                 csv_of: row.get::<_, Option<[u8; 32]>>(11)?.map(Hash),
             };

@@ -1,11 +1,14 @@
 //! Queries for the ids that a table holds. Trade ids are cached in memory, because coverage checks read them often.
 
+use super::cast_sets;
 use super::import_ledger::ImportLedger;
+use super::imports::MinutesBySource;
 use super::{
     REMOVED_IDS_PREFIX, SharedVersionStore, VersionEntry, VersionStore, decode_ids, read_u64_column,
 };
 use crate::ingest::ids::{IdSet, SourceIds};
-use crate::ingest::model::IdRange;
+use crate::ingest::range_set::Span;
+use crate::ingest::range_set::Unit;
 use crate::storage::fenced_log::sqlite::RowObserver;
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::{EXTERNAL, TRADES, parse_source};
@@ -109,6 +112,11 @@ impl VersionStore {
         Ok(ids)
     }
 
+    /// Returns the set of minutes with this name, by source.
+    pub fn minutes(&self, name: &str) -> Result<MinutesBySource, StoreError> {
+        Ok(cast_sets(self.ids(name)?))
+    }
+
     /// Returns the total number of trades that versions have added.
     pub fn trades_added(&self) -> Result<u64, StoreError> {
         let sum = "SELECT coalesce(sum(rows), 0) FROM file WHERE name = ?1 AND merged = 0";
@@ -136,6 +144,6 @@ impl StoredIds for SharedVersionStore {
     }
 }
 
-pub(super) fn ranges(spans: &[IdSpan]) -> impl Iterator<Item = IdRange> + '_ {
-    spans.iter().map(|span| IdRange { first: span.first, last: span.last })
+pub(super) fn ranges<T: Unit>(spans: &[IdSpan]) -> impl Iterator<Item = Span<T>> + '_ {
+    spans.iter().map(|span| Span { first: span.first.into(), last: span.last.into() })
 }

@@ -5,8 +5,9 @@
 
 use super::imports::{IMPORT_VERSIONS, STALE_MINUTES};
 use super::{VersionEntry, VersionStore};
-use crate::ingest::ids::IdSet;
-use crate::ingest::model::IdRange;
+use crate::ingest::ids::MinuteSpan;
+use crate::ingest::range_set::RangeSet;
+use crate::ingest::range_set::Span;
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::EXTERNAL;
 use cryptorun_archive::break_decisions::BreakDecision;
@@ -16,6 +17,7 @@ use cryptorun_archive::fetch::FetchPlan;
 use cryptorun_archive::imports::{
     BUILDING_CANDLES, ImportPhase, ImportStatus, REVERTED, REVERTING, RUNNING, STORED, UNFINISHED,
 };
+use cryptorun_core::types::market_time::Minute;
 use cryptorun_core::types::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -24,7 +26,6 @@ use std::sync::Arc;
 const PAGE_VERSIONS: usize = 64;
 /// The writer asks for the spans of the latest version, and readers for those of the latest replicated one.
 const CACHED_SPANS_MAX: usize = 2;
-const MINUTE_MS: u64 = 60_000;
 
 /// The state of one import, as recorded in the table versions.
 #[derive(Clone, Debug, Default)]
@@ -37,14 +38,14 @@ pub struct ImportRecord {
     /// The partitions of `external_candles` that may have its rows. `None` if it has neither rows nor spans there.
     pub candle_partitions: Option<BTreeSet<String>>,
     /// By source, a range around the minutes whose candles its trades changed.
-    changed_minutes: BTreeMap<String, IdRange>,
+    changed_minutes: BTreeMap<String, MinuteSpan>,
 }
 
 /// The changes that imports and reverts have made to one source.
 #[derive(Clone, Debug, Default)]
 pub struct SourceChanges {
     pub last: WallTime,
-    revised_ms: IdSet,
+    revised_ms: RangeSet<u64>,
 }
 
 impl SourceChanges {
@@ -111,11 +112,11 @@ impl VersionStore {
         let mut all: Vec<_> = self.read_ledger(|it| it.records.values().cloned().collect())?;
         let has_reverts = all.iter().any(|it| it.status.reverted_by.is_some());
         let ownership = if has_reverts { self.ownership()? } else { Default::default() };
-        let stale = self.ids(STALE_MINUTES)?;
+        let stale = self.minutes(STALE_MINUTES)?;
         for record in &mut all {
             let has_rows =
                 record.candle_partitions.is_some() || ownership.owns_any(&record.status.id);
-            let is_stale = |(source, minutes): (&String, &IdRange)| {
+            let is_stale = |(source, minutes): (&String, &MinuteSpan)| {
                 stale.get(source).is_some_and(|it| it.contains_any(*minutes))
             };
             let state = match (&record.status.reverted_by, record.phase) {
@@ -149,11 +150,11 @@ impl VersionStore {
     }
 
     fn update_ledger(&self, ledger: &mut ImportLedger) -> Result<(), StoreError> {
-        let mut numbers = IdSet::new();
+        let mut numbers = RangeSet::new();
         self.ids(IMPORT_VERSIONS)?.values().for_each(|it| numbers.insert_all(it));
-        let numbers = IdSet::span(ledger.trade_versions, u64::MAX).within(&numbers);
+        let numbers = RangeSet::span(ledger.trade_versions, u64::MAX).within(&numbers);
         for number in numbers.ranges().flat_map(|it| it.first..=it.last) {
-            self.versions_by_number(&IdSet::span(number, number))?
+            self.versions_by_number(&RangeSet::span(number, number))?
                 .iter()
                 .for_each(|it| ledger.add(it));
             ledger.trade_versions = number + 1;
@@ -172,12 +173,12 @@ impl VersionStore {
 }
 
 impl ImportLedger {
-    fn record_change(&mut self, source: String, from_minute: u64, at: WallTime) {
+    fn record_change(&mut self, source: String, from_minute: Minute, at: WallTime) {
         let changes = Arc::make_mut(&mut self.changes).entry(source).or_default();
         changes.last = changes.last.max(at);
-        let (first, last) = (from_minute.saturating_mul(MINUTE_MS), at.0.saturating_sub(1));
+        let (first, last) = (from_minute.start().wall().0, at.0.saturating_sub(1));
         if first <= last {
-            changes.revised_ms.insert_range(IdRange { first, last });
+            changes.revised_ms.insert_range(Span { first, last });
         }
     }
 
@@ -185,10 +186,10 @@ impl ImportLedger {
         if let VersionNote::PriceBreak(BreakNote { decision, by, .. }) = &version.note {
             let all =
                 Arc::make_mut(&mut self.break_decisions).entry(decision.source()).or_default();
-            all.retain(|(earlier, _)| !earlier.is_about(decision.time.0.saturating_mul(1000)));
+            all.retain(|(earlier, _)| !earlier.is_about(decision.time.micros()));
             all.push((decision.clone(), by.clone()));
             // Factors of earlier times change with the decision.
-            self.record_change(decision.source(), 0, version.at);
+            self.record_change(decision.source(), Minute::ZERO, version.at);
         }
         let Some(note) = version.note.import() else { return };
         let spans = version.ids.iter().chain(version.note.released());
@@ -197,12 +198,16 @@ impl ImportLedger {
             if let Some((key, first)) =
                 SpanKey::parse(key).zip(ranges.iter().map(|it| it.first).min())
             {
-                self.record_change(key.source, first + key.interval.minutes(), version.at);
+                self.record_change(key.source, Minute(first) + key.interval.minutes(), version.at);
             }
         }
         for source in note.rows.keys().filter(|_| table != EXTERNAL) {
             let stale = version.note.stale().get(source).and_then(|it| it.first());
-            self.record_change(source.clone(), stale.map_or(0, |it| it.first), version.at);
+            self.record_change(
+                source.clone(),
+                stale.map_or(Minute::ZERO, |it| Minute(it.first)),
+                version.at,
+            );
         }
         let record = self.records.entry(note.id.clone()).or_default();
         let (status, rows) = (&mut record.status, note.rows.values().sum::<u64>());
@@ -237,9 +242,9 @@ impl ImportLedger {
         }
         for (source, minutes) in version.note.stale() {
             let Some((first, last)) = minutes.first().zip(minutes.last()) else { continue };
-            let (first, last) = (first.first, last.last);
+            let (first, last) = (Minute(first.first), Minute(last.last));
             let all =
-                record.changed_minutes.entry(source.clone()).or_insert(IdRange { first, last });
+                record.changed_minutes.entry(source.clone()).or_insert(MinuteSpan { first, last });
             (all.first, all.last) = (all.first.min(first), all.last.max(last));
         }
     }

@@ -5,7 +5,10 @@
 
 use super::{REMOVED_IDS_PREFIX, VersionEntry, VersionStore, add_ids, ids::ranges};
 use crate::ingest::ids::IdSet;
+use crate::ingest::ids::MinuteSet;
 use crate::ingest::model::IdRange;
+use crate::ingest::range_set::RangeSet;
+use crate::ingest::range_set::Unit;
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::TRADES;
 use cryptorun_archive::delta::version::Version;
@@ -21,7 +24,15 @@ pub const STALE_MINUTES: &str = "import.stale";
 /// Name of the set that contains every minute with imported trades, and possibly other minutes, keyed by source.
 pub const IMPORTED_MINUTES: &str = "import.minutes";
 
+pub type MinutesBySource = BTreeMap<String, MinuteSet>;
 pub type IdsBySource = BTreeMap<String, IdSet>;
+
+/// Changes the unit of each set. A version stores trade ids and minutes in the same field.
+pub fn cast_sets<T: Unit, U: Unit>(
+    sets: BTreeMap<String, RangeSet<T>>,
+) -> BTreeMap<String, RangeSet<U>> {
+    sets.into_iter().map(|(source, set)| (source, set.cast())).collect()
+}
 
 /// The trade ids that each import owns. An import owns the ids of the rows that it added.
 #[derive(Clone, Default)]
@@ -97,8 +108,11 @@ impl VersionStore {
     }
 
     /// Returns the minutes whose candles needed a rebuild before the `latest` versions were written.
-    pub fn stale_minutes_before(&self, latest: &[VersionEntry]) -> Result<IdsBySource, StoreError> {
-        let mut stale = self.ids(STALE_MINUTES)?;
+    pub fn stale_minutes_before(
+        &self,
+        latest: &[VersionEntry],
+    ) -> Result<MinutesBySource, StoreError> {
+        let mut stale = self.minutes(STALE_MINUTES)?;
         for (source, rebuilt) in latest.iter().flat_map(|it| it.version.note.rebuilt()) {
             let minutes = stale.entry(source.clone()).or_default();
             ranges(rebuilt).for_each(|range| minutes.insert_range(range));
@@ -113,7 +127,7 @@ impl VersionStore {
 
     pub(super) fn versions_by_number(
         &self,
-        numbers: &IdSet,
+        numbers: &RangeSet<u64>,
     ) -> Result<Vec<VersionEntry>, StoreError> {
         let mut entries = Vec::new();
         for range in numbers.ranges() {

@@ -7,8 +7,10 @@ use crate::tiers::cold::closed::NewClosedCandles;
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::rollup::RollupOutput;
 use crate::tiers::cold::samples::{SampleCursors, TableSample};
+use crate::tiers::cold::versions::MinutesBySource;
+use crate::tiers::cold::versions::cast_sets;
 use crate::tiers::cold::versions::{IMPORTED_MINUTES, IdsBySource, VersionEntry};
-use crate::tiers::cold::{CANDLES, INTERVALS, LIQUIDITY, QUOTES, minute_of};
+use crate::tiers::cold::{CANDLES, INTERVALS, LIQUIDITY, QUOTES};
 use cryptorun_archive::delta::note::VersionNote;
 use cryptorun_archive::delta::version::DataFile;
 use cryptorun_archive::interval::Interval;
@@ -40,9 +42,10 @@ impl TableWriter {
         let Some(closed) = &mut self.closed_candles else { return Ok(()) };
         let known = self.cold.versions.run_query(|store| store.ids(CANDLES)).await?;
         let is_token = |name: &String| name.parse::<Token>().is_ok();
-        let (records, whole) = known.into_iter().partition(|(name, _)| is_token(name));
+        let (records, whole): (_, IdsBySource) =
+            known.into_iter().partition(|(name, _)| is_token(name));
         closed.resume(records);
-        self.rollup.resume(whole);
+        self.rollup.resume(cast_sets(whole));
         Ok(())
     }
 
@@ -55,7 +58,8 @@ impl TableWriter {
         let Some(NewClosedCandles { rows, records, progress }) = closed.take().await? else {
             return Ok(Vec::new());
         };
-        let imported = self.cold.versions.run_query(|store| store.ids(IMPORTED_MINUTES)).await?;
+        let imported =
+            self.cold.versions.run_query(|store| store.minutes(IMPORTED_MINUTES)).await?;
         let summed = match self.rollup.add_minutes(rows, progress, &imported, &self.copier).await {
             Err(error @ (WriterError::Store(_) | WriterError::Stopped)) => return Err(error),
             summed => {
@@ -69,7 +73,7 @@ impl TableWriter {
         };
         let RollupOutput { minutes, longer_candles, complete_minutes } = summed;
         self.mark_boundary_minutes(&minutes, &imported);
-        let ids = records.into_iter().chain(complete_minutes).collect();
+        let ids = records.into_iter().chain(cast_sets(complete_minutes)).collect();
         let write = move |folder: &Folder| write_minute_candles(folder, minutes);
         let mut built =
             vec![self.build_version(CANDLES, token, ids, VersionNote::Plain, vec![], write).await?];
@@ -86,10 +90,10 @@ impl TableWriter {
     }
 
     /// Marks incomplete minutes near imported trades for a rebuild, because the warm tier does not have those trades.
-    fn mark_boundary_minutes(&mut self, minutes: &[TableCandle], imported: &IdsBySource) {
+    fn mark_boundary_minutes(&mut self, minutes: &[TableCandle], imported: &MinutesBySource) {
         let Some(writing) = &mut self.writing else { return };
         for candle in minutes.iter().filter(|it| !it.complete) {
-            let (source, minute) = (candle.source(), minute_of(candle.open_us));
+            let (source, minute) = (candle.source(), candle.open_us.minute());
             if contains(imported, &source, minute) {
                 writing.boundary_minutes.entry(source).or_default().insert(minute);
             }

@@ -3,13 +3,17 @@
 //! A record announces the cutoff before any version applies it, so coverage never reports the removed trades as a hole.
 
 use super::{TableWriter, WriterError, to_id_spans};
-use crate::ingest::ids::IdSet;
+use crate::ingest::ids::MinuteSet;
 use crate::supervisor::{BackgroundTask, WriterTask};
+use crate::tiers::cold::versions::MinutesBySource;
+use crate::tiers::cold::versions::cast_sets;
 use crate::tiers::cold::versions::{IdsBySource, VersionEntry, VersionStore};
 use crate::tiers::cold::{CANDLES, EXTERNAL, PARQUET_TABLES, TRADES, partition_date};
 use cryptorun_archive::delta::note::VersionNote;
 use cryptorun_archive::delta::version::DataFile;
 use cryptorun_archive::interval::Interval;
+use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::market_time::Minute;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 
@@ -34,7 +38,7 @@ impl TableWriter {
         let stated = self.prover.as_ref().map(|it| it.proofs().expired_before());
         let Some(before) = self.first_retained_day().min(stated) else { return Ok(None) };
         for table in PARQUET_TABLES {
-            let times = 0..before.0 * 1000;
+            let times = Micros::ZERO..before.micros();
             let old = move |store: &mut VersionStore| {
                 store.files_during(table, WallTime(u64::MAX), &times)
             };
@@ -48,7 +52,7 @@ impl TableWriter {
                 continue;
             };
             if table == EXTERNAL {
-                let version = self.build_external_expiry_version(files, before.0 * 1000, token);
+                let version = self.build_external_expiry_version(files, before.micros(), token);
                 // The partition of the cutoff is rewritten, and its file may be waiting for a repair.
                 match self.cold.tasks.record(TASK, version.await) {
                     None => continue,
@@ -57,14 +61,14 @@ impl TableWriter {
             }
             let released = match table {
                 TRADES => self.ids_only_in_lost_files(&files).await?,
-                CANDLES => self.minutes_up_to(last_us).await?,
+                CANDLES => cast_sets(self.minutes_up_to(last_us).await?),
                 _ => IdsBySource::new(),
             };
             if let Some(writing) = self.writing.as_mut().filter(|_| table == TRADES) {
                 writing.release_ids(&released);
                 writing.removal = None;
             }
-            let through = partition_date(WallTime(last_us / 1000));
+            let through = partition_date(last_us.wall());
             tracing::info!(scope = %self.cold.id, table, through, "removing days past the retention");
             let note = VersionNote::removal(to_id_spans(released));
             return self.build_replacement(table, token, note, files, Vec::new()).await.map(Some);
@@ -74,15 +78,16 @@ impl TableWriter {
 
     fn first_retained_day(&self) -> Option<WallTime> {
         let from = self.prover.as_ref()?.retention_cutoff()?;
-        Some(WallTime(Interval::Day.floor(from.0 * 1000) / 1000))
+        Some(Interval::Day.floor(from.micros()).wall())
     }
 
     /// Returns, by source, the minutes that the warm tier has supplied up to the end of the day containing `at_us`.
-    async fn minutes_up_to(&self, at_us: u64) -> Result<IdsBySource, WriterError> {
-        let end = Interval::Day.floor(at_us) / Interval::Minute.micros() + Interval::Day.minutes();
-        let mut all = self.versions().run_query(|store| store.ids(CANDLES)).await?;
+    async fn minutes_up_to(&self, at_us: Micros) -> Result<MinutesBySource, WriterError> {
+        let end = Interval::Day.floor(at_us).minute() + Interval::Day.minutes();
+        let mut all = self.versions().run_query(|store| store.minutes(CANDLES)).await?;
         all.retain(|name, _| name.parse::<Token>().is_err());
-        all.values_mut().for_each(|minutes| *minutes = minutes.within(&IdSet::span(0, end - 1)));
+        all.values_mut()
+            .for_each(|minutes| *minutes = minutes.within(&MinuteSet::span(Minute::ZERO, end - 1)));
         Ok(all)
     }
 }

@@ -6,12 +6,14 @@ use super::import_jobs::ID_RANGES_MAX;
 use super::removal::Removal;
 use super::steps::{BLOCKING_STEP_TIME, JobOutput, PlannedStep, StepResult};
 use super::{TableWriter, WriterError, to_id_spans, write_partitions};
-use crate::ingest::ids::IdSet;
-use crate::ingest::model::IdRange;
+use crate::ingest::ids::MinuteSet;
+use crate::ingest::ids::MinuteSpan;
+use crate::tiers::cold::EXTERNAL;
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::import::{BatchImportError, CandleBatch, ImportJobResult};
-use crate::tiers::cold::versions::{IdsBySource, VersionEntry};
-use crate::tiers::cold::{EXTERNAL, minute_of};
+use crate::tiers::cold::versions::MinutesBySource;
+use crate::tiers::cold::versions::VersionEntry;
+use crate::tiers::cold::versions::cast_sets;
 use async_trait::async_trait;
 use cryptorun_archive::delta::external_spans::{ExternalSpan, ExternalSpans, SpanKey, uncovered};
 use cryptorun_archive::delta::note::{ImportNote, VersionNote};
@@ -23,6 +25,7 @@ use cryptorun_archive::interval::Interval;
 use cryptorun_archive::tables::candles::{CandleOrigin, TableCandle};
 use cryptorun_archive::tables::external::compare::{CandleComparison, compare};
 use cryptorun_archive::tables::external::{self, ExternalCandle, Remainder};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
@@ -33,14 +36,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The stored candles of one origin by source and interval, and then by open time.
-type StoredCandles = BTreeMap<(String, Interval), BTreeMap<u64, TableCandle>>;
+type StoredCandles = BTreeMap<(String, Interval), BTreeMap<Micros, TableCandle>>;
 
 /// The rows and spans that a batch adds to the table.
 #[derive(Default)]
 pub(super) struct CandleAdditions {
     pub rows: Vec<ExternalCandle>,
     /// Minutes by [`SpanKey`].
-    pub spans: IdsBySource,
+    pub spans: MinutesBySource,
     counts: Vec<ImportedRows>,
 }
 
@@ -83,7 +86,8 @@ impl TableWriter {
             )
         };
         let note = VersionNote::from(ImportNote { rows: added, ..note });
-        let built = self.build_version(EXTERNAL, token, spans, note, Vec::new(), write).await?;
+        let built =
+            self.build_version(EXTERNAL, token, cast_sets(spans), note, Vec::new(), write).await?;
         self.cold.imports.work_available.notify_one(); // Starts a compaction if one is due.
         Ok((vec![built], reply))
     }
@@ -131,8 +135,8 @@ impl TableWriter {
         let (mut files, spans) = read.await?;
         files.retain(|file| !checked_files.contains(&file.hash));
         let work = move |folder: &Folder, budget| {
-            let rewritten = Rewritten::without(folder, files, Some(&note.id), u64::MAX, budget)?;
-            let released = minutes_of_spans(&spans, |_, _| 0..u64::MAX);
+            let rewritten = Rewritten::without(folder, files, Some(&note.id), Micros::MAX, budget)?;
+            let released = minutes_of_spans(&spans, |_, _| Micros::ZERO..Micros::MAX);
             Ok(CandleRevertStep { note, checked_files, released, rewritten })
         };
         Ok(PlannedStep::new(partitions.into_iter().map(|date| (EXTERNAL, date)).collect(), work))
@@ -142,11 +146,12 @@ impl TableWriter {
     pub(super) async fn build_external_expiry_version(
         &self,
         files: Vec<DataFile>,
-        before_us: u64,
+        before_us: Micros,
         token: Token,
     ) -> Result<VersionEntry, WriterError> {
         let spans = self.versions().run_query(|store| store.external_spans(u64::MAX)).await?;
-        let released = minutes_of_spans(&spans, |_, span| 0..span.interval.ceil(before_us));
+        let released =
+            minutes_of_spans(&spans, |_, span| Micros::ZERO..span.interval.ceil(before_us));
         let remove = move |folder: &Folder| {
             Rewritten::without(folder, files, None, before_us, BLOCKING_STEP_TIME)
         };
@@ -159,16 +164,19 @@ impl TableWriter {
     pub(super) async fn spans_of_lost_files(
         &self,
         lost: &[DataFile],
-    ) -> Result<IdsBySource, WriterError> {
+    ) -> Result<MinutesBySource, WriterError> {
         let spans = self.versions().run_query(|store| store.external_spans(u64::MAX)).await?;
-        let mut all = IdsBySource::new();
+        let mut all = MinutesBySource::new();
         for file in lost {
             let affected =
                 |source: &String, span: &ExternalSpan| match Selection::of_sources([source])
                     .may_be_in_file(file)
                 {
-                    true => span.interval.ceil(file.first_us)..span.interval.ceil(file.last_us + 1),
-                    false => 0..0,
+                    true => {
+                        span.interval.ceil(file.first_us)
+                            ..span.interval.ceil(file.last_us + Micros(1))
+                    }
+                    false => Micros::ZERO..Micros::ZERO,
                 };
             for (key, minutes) in minutes_of_spans(&spans, affected) {
                 all.entry(key).or_default().insert_all(&minutes);
@@ -182,7 +190,7 @@ struct CandleRevertStep {
     note: ImportNote,
     /// The files that earlier steps have examined.
     checked_files: BTreeSet<Hash>,
-    released: IdsBySource,
+    released: MinutesBySource,
     rewritten: Rewritten,
 }
 
@@ -219,7 +227,7 @@ impl Rewritten {
         folder: &Folder,
         files: Vec<DataFile>,
         import: Option<&str>,
-        before_us: u64,
+        before_us: Micros,
         budget: Duration,
     ) -> Result<Self, WriterError> {
         let (mut done, begun) = (Self::default(), Instant::now());
@@ -269,7 +277,7 @@ fn selections_of(groups: &[CandleGroup]) -> BTreeMap<Interval, Selection> {
             .or_insert_with(|| Selection::everything().during(first..last));
         venues.insert(group.venue.clone());
         symbols.insert(group.symbol.clone());
-        *times = times.start.min(first)..times.end.max(last + 1);
+        *times = times.start.min(first)..times.end.max(last + Micros(1));
     }
     all
 }
@@ -314,11 +322,11 @@ fn compute_additions(
         let covers = group.covers.into_iter();
         let times = covers.flat_map(|times| uncovered(known, interval, origin, times));
         let times = times.chain(new.iter().map(|it| it.open_us..it.open_us + interval.micros()));
-        let minutes: IdSet = times.map(to_minutes).collect();
+        let minutes: MinuteSet = times.map(to_minutes).collect();
         if !minutes.is_empty() {
             let key = SpanKey { source: source.clone(), interval, origin };
             all.spans.entry(key.to_string()).or_default().insert_all(&minutes);
-            if all.spans.values().map(IdSet::span_count).sum::<usize>() > ID_RANGES_MAX {
+            if all.spans.values().map(MinuteSet::span_count).sum::<usize>() > ID_RANGES_MAX {
                 return Err(BatchImportError::Interleaved(source));
             }
         }
@@ -335,9 +343,9 @@ fn compute_additions(
 /// Returns, by [`SpanKey`], the minutes of each span that are within the times that `limit` gives for it.
 fn minutes_of_spans(
     spans: &ExternalSpans,
-    limit: impl Fn(&String, &ExternalSpan) -> Range<u64>,
-) -> IdsBySource {
-    let mut all = IdsBySource::new();
+    limit: impl Fn(&String, &ExternalSpan) -> Range<Micros>,
+) -> MinutesBySource {
+    let mut all = MinutesBySource::new();
     for (source, span) in spans.iter().flat_map(|(name, all)| all.iter().map(move |it| (name, it)))
     {
         let limit = limit(source, span);
@@ -352,6 +360,6 @@ fn minutes_of_spans(
 }
 
 /// Converts a span of whole minutes, which must not be empty.
-fn to_minutes(times_us: Range<u64>) -> IdRange {
-    IdRange { first: minute_of(times_us.start), last: minute_of(times_us.end - 1) }
+fn to_minutes(times_us: Range<Micros>) -> MinuteSpan {
+    MinuteSpan { first: times_us.start.minute(), last: (times_us.end - Micros(1)).minute() }
 }

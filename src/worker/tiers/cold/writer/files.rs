@@ -9,8 +9,8 @@ use cryptorun_archive::file::FileError;
 use cryptorun_archive::file::scan::Scanner;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::tables::trades::{self, TableTrade, TradeRun};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Hash;
-use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
 
 pub(super) fn write_trades(
@@ -30,7 +30,7 @@ pub(super) fn write_runs(
     mut runs: Vec<TradeRun>,
 ) -> Result<Vec<DataFile>, WriterError> {
     runs.sort_by(|a, b| (&a.venue, &a.symbol).cmp(&(&b.venue, &b.symbol)));
-    let mut days = BTreeMap::<u64, Vec<TradeRun>>::new();
+    let mut days = BTreeMap::<Micros, Vec<TradeRun>>::new();
     for TradeRun { venue, symbol, trades } in runs {
         for (day_us, trades) in trades.split_by_period(Interval::Day.micros()) {
             let (venue, symbol) = (venue.clone(), symbol.clone());
@@ -49,7 +49,7 @@ pub(super) fn write_daily_files<R>(
     folder: &Folder,
     table: &str,
     rows: Vec<R>,
-    at_us: impl Fn(&R) -> u64,
+    at_us: impl Fn(&R) -> Micros,
     write: impl Fn(&[R]) -> Result<Vec<u8>, FileError>,
 ) -> Result<Vec<DataFile>, WriterError> {
     write_partitions(folder, table, rows, at_us, |at_us| Interval::Day.floor(at_us), write)
@@ -60,8 +60,8 @@ pub(super) fn write_partitions<R>(
     folder: &Folder,
     table: &str,
     mut rows: Vec<R>,
-    at_us: impl Fn(&R) -> u64,
-    partition_start: impl Fn(u64) -> u64,
+    at_us: impl Fn(&R) -> Micros,
+    partition_start: impl Fn(Micros) -> Micros,
     write: impl Fn(&[R]) -> Result<Vec<u8>, FileError>,
 ) -> Result<Vec<DataFile>, WriterError> {
     let start_of = |row: &R| partition_start(at_us(row));
@@ -75,15 +75,17 @@ pub(super) fn write_partitions<R>(
 
 /// Returns the log's description of a file. `times_us` has the time of each of its rows.
 fn describe(
-    partition_us: u64,
-    times_us: impl Iterator<Item = u64>,
+    partition_us: Micros,
+    times_us: impl Iterator<Item = Micros>,
     bytes: Vec<u8>,
 ) -> Result<(DataFile, Bytes), FileError> {
     let bytes = Bytes::from(bytes);
     let (rows, first_us, last_us) = times_us
-        .fold((0, u64::MAX, 0), |(rows, first, last), at| (rows + 1, first.min(at), last.max(at)));
+        .fold((0, Micros::MAX, Micros::ZERO), |(rows, first, last), at| {
+            (rows + 1, first.min(at), last.max(at))
+        });
     let file = DataFile {
-        date: partition_date(WallTime(partition_us / 1000)),
+        date: partition_date(partition_us.wall()),
         hash: Hash::of(&bytes),
         bytes: bytes.len() as u64,
         rows,

@@ -13,6 +13,8 @@ use crate::tiers::cold::errors::MissingFile;
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::import::{BatchImportError, CandleBatch};
 use crate::tiers::cold::scope::ColdScope;
+use crate::tiers::cold::versions::MinutesBySource;
+use crate::tiers::cold::versions::cast_sets;
 use crate::tiers::cold::versions::{IdsBySource, VersionEntry, decode_record_entries};
 use crate::tiers::cold::{EXTERNAL, TRADES};
 use async_trait::async_trait;
@@ -21,10 +23,10 @@ use cryptorun_archive::delta::external_spans::SpanKey;
 use cryptorun_archive::delta::note::{BreakNote, ImportNote, VersionNote};
 use cryptorun_archive::import::candle_batch::CandleGroup;
 use cryptorun_archive::imports::ImportPhase;
-use cryptorun_archive::interval::Interval;
 use cryptorun_archive::tables::external;
 use cryptorun_archive::tables::trades::TableTrade;
 use cryptorun_core::model::reconcile::Order;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::token::Token;
@@ -98,9 +100,9 @@ impl ForkMerger<Vec<ForkedVersion>> for TableWriter {
                 found.push(
                     match entry.version.note.import().filter(|_| lacking.is_some()).cloned() {
                         Some(note) if ids.is_empty() => ForkedVersion::Note(note),
-                        Some(note) if entry.table == EXTERNAL => {
-                            ForkedVersion::Candles(read_candles(&cold, entry, ids, note).await?)
-                        }
+                        Some(note) if entry.table == EXTERNAL => ForkedVersion::Candles(
+                            read_candles(&cold, entry, cast_sets(ids), note).await?,
+                        ),
                         import => {
                             let mut trades = Vec::new();
                             for file in &entry.version.files {
@@ -133,7 +135,7 @@ impl ForkMerger<Vec<ForkedVersion>> for TableWriter {
                     let decided = self.versions().run_query(|store| store.break_decisions()).await;
                     let decided = decided.map_err(WriterError::from)?;
                     let mut known = decided.get(&decision.source()).into_iter().flatten();
-                    (0, !known.any(|(it, _)| it.is_about(decision.time.0.saturating_mul(1000))))
+                    (0, !known.any(|(it, _)| it.is_about(decision.time.micros())))
                 }
                 ForkedVersion::Note(note) => {
                     let record = self.import_record(&note.id).await?.unwrap_or_default();
@@ -222,7 +224,7 @@ impl TableWriter {
         ForkedTrades { trades, ids, import }: ForkedTrades,
         token: Token,
     ) -> Result<VersionEntry, WriterError> {
-        let mut times: BTreeMap<String, Vec<u64>> = BTreeMap::new();
+        let mut times: BTreeMap<String, Vec<Micros>> = BTreeMap::new();
         for run in trades.chunk_by(TableTrade::has_same_source) {
             times.entry(run[0].source()).or_default().extend(run.iter().map(|it| it.at_us));
         }
@@ -289,7 +291,7 @@ fn count_lacking_rows<'a>(
 async fn read_candles(
     cold: &ColdScope,
     entry: VersionEntry,
-    spans: IdsBySource,
+    spans: MinutesBySource,
     note: ImportNote,
 ) -> Result<CandleBatch, WriterError> {
     let folder = Arc::clone(&cold.folder);
@@ -313,9 +315,8 @@ async fn read_candles(
         let Some(SpanKey { source, interval, origin }) = SpanKey::parse(&key) else { continue };
         let Some((venue, symbol)) = source.split_once(':') else { continue };
         let Ok(symbol) = Symbol::parse_exact(symbol) else { continue };
-        let minute_us = Interval::Minute.micros();
-        let covers =
-            minutes.ranges().map(|it| it.first * minute_us..(it.last + 1) * minute_us).collect();
+
+        let covers = minutes.ranges().map(|it| it.first.start()..it.last.end()).collect();
         let (venue, rows) =
             (venue.to_owned(), rows.remove(&(source.clone(), interval)).unwrap_or_default());
         batch.groups.push(CandleGroup { venue, symbol, interval, covers, rows });

@@ -6,6 +6,8 @@ use super::files::write_runs;
 use super::steps::{FinishedJob, JobOutput, LongJob};
 use super::{TableWriter, WriterError, encode_pending_write, to_id_spans};
 use crate::ingest::ids::IdSet;
+use crate::ingest::ids::MinuteSet;
+use crate::ingest::ids::MinuteSpan;
 use crate::ingest::model::IdRange;
 use crate::scope::tier::PendingWrite;
 use crate::supervisor::{BackgroundTask, WriterTask};
@@ -13,8 +15,9 @@ use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::import::{
     BatchImportError, ImportBatch, ImportJob, ImportJobResult, ImportResultSender,
 };
+use crate::tiers::cold::versions::MinutesBySource;
 use crate::tiers::cold::versions::{IdsBySource, ImportRecord, VersionEntry};
-use crate::tiers::cold::{EXTERNAL, TRADES, minute_of};
+use crate::tiers::cold::{EXTERNAL, TRADES};
 use cryptorun_archive::delta::note::{ImportNote, VersionNote};
 use cryptorun_archive::delta::version::DataFile;
 use cryptorun_archive::file::row_batch::venue_name;
@@ -27,6 +30,7 @@ use cryptorun_archive::imports::ImportKind;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::tables::trades::synthetic_ids::is_synthetic_id;
 use cryptorun_archive::tables::trades::{TableTrade, TradeRun};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::ImportedRows;
@@ -42,7 +46,7 @@ const MARGIN_MINUTES: u64 = 60;
 struct Additions {
     trades: Vec<TradeRun>,
     ids: IdsBySource,
-    stale_minutes: IdsBySource,
+    stale_minutes: MinutesBySource,
     counts: Vec<ImportedRows>,
 }
 
@@ -223,8 +227,8 @@ fn selection_of(groups: &[Group]) -> Selection {
     Selection {
         venues: groups.iter().map(|group| group.venue.to_string()).collect(),
         symbols: groups.iter().map(|group| group.symbol.clone()).collect(),
-        times: times().min().unwrap_or(0).saturating_sub(MARGIN_US)
-            ..times().max().unwrap_or(0) + MARGIN_US,
+        times: times().min().unwrap_or(Micros::ZERO).saturating_sub(MARGIN_US)
+            ..times().max().unwrap_or(Micros::ZERO) + MARGIN_US,
         ..Selection::everything()
     }
 }
@@ -299,14 +303,15 @@ fn compute_additions(
 
 /// Returns the minutes that contain the given times, extended by [`MARGIN_MINUTES`] on both sides. Pauses shorter than a
 /// day are included, so that sparse trades produce few ranges; a rebuild reads whole days anyway.
-pub(super) fn stale_minutes(times_us: impl Iterator<Item = u64>) -> IdSet {
-    let (mut minutes, mut previous) = (IdSet::new(), None);
-    for minute in times_us.map(minute_of) {
+pub(super) fn stale_minutes(times_us: impl Iterator<Item = Micros>) -> MinuteSet {
+    let (mut minutes, mut previous) = (MinuteSet::new(), None);
+    for minute in times_us.map(Micros::minute) {
         let before = previous.replace(minute);
         if before != Some(minute) {
-            let near = before.filter(|it| *it < minute && minute - it < Interval::Day.minutes());
+            let near =
+                before.filter(|it| *it < minute && minute.since(*it) < Interval::Day.minutes());
             let first = near.unwrap_or(minute).saturating_sub(MARGIN_MINUTES);
-            minutes.insert_range(IdRange { first, last: minute + MARGIN_MINUTES });
+            minutes.insert_range(MinuteSpan { first, last: minute + MARGIN_MINUTES });
         }
     }
     minutes

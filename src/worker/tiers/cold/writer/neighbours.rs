@@ -4,13 +4,16 @@
 
 use super::{TableWriter, WriterError, contains};
 use crate::ingest::ids::IdSet;
+use crate::ingest::ids::MinuteSet;
 use crate::storage::fenced_log::store::StoreError;
+use crate::tiers::cold::TRADES;
 use crate::tiers::cold::folder::Folder;
+use crate::tiers::cold::versions::MinutesBySource;
 use crate::tiers::cold::versions::{IdsBySource, VersionStore};
-use crate::tiers::cold::{TRADES, minute_of};
 use cryptorun_archive::delta::version::DataFile;
 use cryptorun_archive::file::scan::{Scanner, Selection};
 use cryptorun_archive::tables::trades::synthetic_ids::is_synthetic_id;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
 
 impl TableWriter {
@@ -19,14 +22,14 @@ impl TableWriter {
     pub(super) async fn add_neighbours(
         &self,
         added: &IdsBySource,
-        mut stale: IdsBySource,
-    ) -> Result<IdsBySource, WriterError> {
+        mut stale: MinutesBySource,
+    ) -> Result<MinutesBySource, WriterError> {
         let stored = self.versions().run_query(|store| store.ids(TRADES)).await?;
         let mut wanted = neighbour_ids(added, &stored);
         for (source, ids) in &mut wanted {
             let known = self.writing.as_ref().and_then(|it| it.last_imported.get(source));
             if let Some((_, at_us)) = known.filter(|(id, _)| ids.remove(*id)) {
-                stale.entry(source.clone()).or_default().insert(minute_of(*at_us));
+                stale.entry(source.clone()).or_default().insert(at_us.minute());
             }
         }
         if wanted.values().all(IdSet::is_empty) {
@@ -38,7 +41,7 @@ impl TableWriter {
 }
 
 pub(super) fn all_trade_files(store: &VersionStore) -> Result<Vec<DataFile>, StoreError> {
-    store.files_during(TRADES, WallTime(u64::MAX), &(0..u64::MAX))
+    store.files_during(TRADES, WallTime(u64::MAX), &(Micros::ZERO..Micros::MAX))
 }
 
 /// Returns the `stored` ids that are next to the `changed` ones.
@@ -59,15 +62,15 @@ pub(super) fn add_minutes_of(
     folder: &Folder,
     mut files: Vec<DataFile>,
     mut wanted: IdsBySource,
-    mut stale: IdsBySource,
-) -> Result<IdsBySource, WriterError> {
+    mut stale: MinutesBySource,
+) -> Result<MinutesBySource, WriterError> {
     wanted.retain(|_, ids| !ids.is_empty());
     let minutes = || wanted.keys().filter_map(|source| stale.get(source));
-    let Some(first) = minutes().filter_map(IdSet::first).min() else { return Ok(stale) };
-    let last = minutes().filter_map(IdSet::last).max().unwrap_or(first);
+    let Some(first) = minutes().filter_map(MinuteSet::first).min() else { return Ok(stale) };
+    let last = minutes().filter_map(MinuteSet::last).max().unwrap_or(first);
     files.sort_by_key(|file| {
-        let before = first.saturating_sub(minute_of(file.last_us));
-        before.max(minute_of(file.first_us).saturating_sub(last))
+        let before = first.since(file.last_us.minute());
+        before.max(file.first_us.minute().since(last))
     });
     for file in files {
         wanted.retain(|_, ids| !ids.is_empty());
@@ -82,7 +85,7 @@ pub(super) fn add_minutes_of(
             for run in runs {
                 let Some(ids) = wanted.get_mut(&run.source()) else { continue };
                 for trade in run.trades.iter().filter(|trade| ids.remove(trade.id)) {
-                    stale.entry(run.source()).or_default().insert(minute_of(trade.at_us));
+                    stale.entry(run.source()).or_default().insert(trade.at_us.minute());
                 }
             }
         }

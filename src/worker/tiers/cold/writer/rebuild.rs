@@ -7,11 +7,14 @@ use super::datasets::{write_longer_candles, write_minute_candles};
 use super::steps::{JobOutput, PlannedStep, StepResult};
 use super::{TableWriter, WriterError, contains, to_id_spans};
 use crate::ingest::ids::IdSet;
+use crate::ingest::ids::MinuteSet;
+use crate::ingest::ids::MinuteSpan;
 use crate::ingest::model::{IdRange, Source};
 use crate::storage::fenced_log::proofs::SourceProof;
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::import::ImportJobResult;
+use crate::tiers::cold::versions::MinutesBySource;
 use crate::tiers::cold::versions::{IdsBySource, STALE_MINUTES, VersionStore};
 use crate::tiers::cold::{CANDLES, INTERVALS, TRADES, partition_date};
 use crate::tiers::quality;
@@ -23,6 +26,8 @@ use cryptorun_archive::interval::Interval;
 use cryptorun_archive::series::{self, MinuteSum};
 use cryptorun_archive::tables::candles::TableCandle;
 use cryptorun_archive::tables::trades::{TradeRun, id_spans};
+use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::market_time::Minute;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,17 +37,16 @@ use std::time::{Duration, Instant};
 /// Row budget for one step. A day with more trades is rebuilt in parts, which end where a file begins.
 const ROWS_PER_STEP: u64 = if cfg!(test) { 200 } else { 2_000_000 };
 const DAYS_PER_STEP: usize = 100;
-const MINUTE_US: u64 = 60_000_000;
 
 /// Identifies a longer candle by interval, source and open time.
-type IntervalKey = (Interval, String, u64);
+type IntervalKey = (Interval, String, Micros);
 
 /// The minutes of one day, or of part of a day, whose candles must be rebuilt, with the files needed for that.
 struct StaleDay {
-    stale_minutes: IdsBySource,
+    stale_minutes: MinutesBySource,
     /// Minutes of the same day whose rebuild is left to a later step.
-    postponed: IdsBySource,
-    times: Range<u64>,
+    postponed: MinutesBySource,
+    times: Range<Micros>,
     trade_files: Vec<DataFile>,
     minute_candle_files: Vec<DataFile>,
     longer_candle_files: Vec<DataFile>,
@@ -50,7 +54,7 @@ struct StaleDay {
 
 impl StaleDay {
     fn date(&self) -> String {
-        partition_date(WallTime(self.times.start / 1000))
+        partition_date(self.times.start.wall())
     }
 }
 
@@ -60,11 +64,11 @@ struct RebuildStep {
     stored_ids: IdsBySource,
     imported_ids: IdsBySource,
     /// The minutes that the warm tier has supplied.
-    live_minutes: IdsBySource,
+    live_minutes: MinutesBySource,
     /// For each source with a live feed: the time up to which the table is known to have every trade, and the ids that
     /// the venue never issued.
     proofs: BTreeMap<String, (WallTime, IdSet)>,
-    now_us: u64,
+    now_us: Micros,
 }
 
 /// One minute's aggregate of the stored trades.
@@ -90,7 +94,7 @@ struct TableChange {
 struct Rebuilt {
     /// The changes to `candles` and to `candles_by_interval`.
     changes: [TableChange; 2],
-    minutes: IdsBySource,
+    minutes: MinutesBySource,
     /// The dates that the step reached within its time budget.
     dates: BTreeSet<String>,
     has_more: bool,
@@ -99,7 +103,7 @@ struct Rebuilt {
 impl TableWriter {
     /// Returns the next step of the rebuild, or `None` if no candle is outdated.
     pub(super) async fn plan_rebuild(&self) -> Result<Option<PlannedStep>, WriterError> {
-        let now_us = self.clock.wall().0 * 1000;
+        let now_us = self.clock.wall().micros();
         let boundaries =
             self.writing.as_ref().map(|it| it.boundary_minutes.clone()).unwrap_or_default();
         let proofs = self.prover.iter().flat_map(|prover| {
@@ -140,7 +144,7 @@ impl StepResult for Rebuilt {
             });
         }
         let mut built = Vec::new();
-        if rebuilt.values().all(IdSet::is_empty) {
+        if rebuilt.values().all(MinuteSet::is_empty) {
             return Ok((built, ImportJobResult::default()));
         }
         for (table, TableChange { files, replaced }) in
@@ -162,48 +166,49 @@ impl StepResult for Rebuilt {
 impl RebuildStep {
     fn plan(
         store: &VersionStore,
-        boundaries: IdsBySource,
+        boundaries: MinutesBySource,
         proofs: BTreeMap<String, (WallTime, IdSet)>,
-        now_us: u64,
+        now_us: Micros,
     ) -> Result<Option<Self>, StoreError> {
-        let (mut stale, latest) = (store.ids(STALE_MINUTES)?, WallTime(u64::MAX));
+        let (mut stale, latest) = (store.minutes(STALE_MINUTES)?, WallTime(u64::MAX));
         boundaries
             .into_iter()
             .for_each(|(source, minutes)| stale.entry(source).or_default().insert_all(&minutes));
-        let first_from = |minute: u64| {
+        let first_from = |minute: Minute| {
             let first =
-                |it: &IdSet| Some(it.ranges().find(|it| it.last >= minute)?.first.max(minute));
+                |it: &MinuteSet| Some(it.ranges().find(|it| it.last >= minute)?.first.max(minute));
             stale.values().filter_map(first).min()
         };
         let stale_sources = Selection::of_sources(stale.keys());
-        let (mut days, mut rows, mut next) = (Vec::new(), 0, first_from(0));
+        let (mut days, mut rows, mut next) = (Vec::new(), 0, first_from(Minute::ZERO));
         while let Some(first) = next.filter(|_| rows < ROWS_PER_STEP && days.len() < DAYS_PER_STEP)
         {
-            let start = Interval::Day.floor(first * MINUTE_US);
+            let start = Interval::Day.floor(first.start());
             let day = start..start + Interval::Day.micros();
-            let mut times = first * MINUTE_US..day.end;
+            let mut times = first.start()..day.end;
             let mut trade_files = store.files_during(TRADES, latest, &times)?;
             trade_files.retain(|file| stale_sources.may_be_in_file(file));
             // A file that began earlier does not count: a compacted one would cut every step to a single minute.
             let first_us = times.start;
             for file in trade_files.iter().filter(|file| file.first_us >= first_us) {
                 if rows >= ROWS_PER_STEP {
-                    let cut = Interval::Minute.floor(file.first_us).max(times.start + MINUTE_US);
+                    let cut =
+                        Interval::Minute.floor(file.first_us).max(times.start + Micros::MINUTE);
                     times.end = times.end.min(cut);
                 }
                 rows += file.rows;
             }
             trade_files.retain(|file| file.first_us < times.end);
-            let stale_in = |minutes: Range<u64>| {
-                let span = IdSet::span(minutes.start, minutes.end - 1);
+            let stale_in = |minutes: Range<Minute>| {
+                let span = MinuteSet::span(minutes.start, minutes.end - 1);
                 let within = stale.iter().map(|(source, it)| (source.clone(), span.within(it)));
                 within.filter(|(_, minutes)| !minutes.is_empty()).collect()
             };
-            let end = times.end / MINUTE_US;
+            let end = times.end.minute();
             next = first_from(end);
             days.push(StaleDay {
                 stale_minutes: stale_in(first..end),
-                postponed: stale_in(end..day.end / MINUTE_US),
+                postponed: stale_in(end..day.end.minute()),
                 times,
                 trade_files,
                 minute_candle_files: store.files_during(CANDLES, latest, &day)?,
@@ -214,7 +219,7 @@ impl RebuildStep {
             return Ok(None);
         }
         let (stored_ids, imported_ids, live_minutes) =
-            (store.ids(TRADES)?, store.ownership()?.ids_owned_by(None), store.ids(CANDLES)?);
+            (store.ids(TRADES)?, store.ownership()?.ids_owned_by(None), store.minutes(CANDLES)?);
         Ok(Some(Self {
             days,
             has_more: next.is_some(),
@@ -250,7 +255,7 @@ impl RebuildStep {
         folder: &Folder,
         day: &StaleDay,
         [minutes, longer]: &mut [TableChange; 2],
-    ) -> Result<IdsBySource, WriterError> {
+    ) -> Result<MinutesBySource, WriterError> {
         let selection = Selection::of_sources(day.stale_minutes.keys());
         let mut files = Vec::new();
         for file in &day.minute_candle_files {
@@ -260,10 +265,10 @@ impl RebuildStep {
         let mut stored: Vec<TableCandle> =
             files.iter().flat_map(|(_, rows)| rows.iter().cloned()).collect();
         series::keep_latest_revisions(&mut stored);
-        let (mut new, mut waiting) = (Vec::new(), IdsBySource::new());
+        let (mut new, mut waiting) = (Vec::new(), MinutesBySource::new());
         // `joined` collects the minutes with live trades that were rebuilt. Only those minutes replace candles from the
         // warm tier.
-        let (mut with_live, mut joined) = (IdsBySource::new(), IdsBySource::new());
+        let (mut with_live, mut joined) = (MinutesBySource::new(), MinutesBySource::new());
         let sums = self.sum_trades(folder, day, &selection.during(day.times.clone()))?;
         for ((source, minute), summed) in sums {
             if !summed.has_live {
@@ -284,7 +289,7 @@ impl RebuildStep {
             }
         }
         let is_rebuilt = |candle: &TableCandle| {
-            let (source, minute) = (candle.source(), candle.open_us / MINUTE_US);
+            let (source, minute) = (candle.source(), candle.open_us.minute());
             contains(&joined, &source, minute)
                 || [&day.stale_minutes, &self.live_minutes, &with_live]
                     .map(|it| contains(it, &source, minute))
@@ -375,10 +380,10 @@ impl RebuildStep {
 
     /// Returns whether a longer candle's interval has ended and none of its minutes is postponed.
     fn is_finished(&self, day: &StaleDay, interval: Interval, sum: &TableCandle) -> bool {
-        let (source, first) = (sum.source(), sum.open_us / MINUTE_US);
-        let minutes = IdRange { first, last: first + interval.minutes() - 1 };
-        let last = self.live_minutes.get(&source).and_then(IdSet::last);
-        last.map_or(self.now_us / MINUTE_US, |it| it + 1) > minutes.last
+        let (source, first) = (sum.source(), sum.open_us.minute());
+        let minutes = MinuteSpan { first, last: first + interval.minutes() - 1 };
+        let last = self.live_minutes.get(&source).and_then(MinuteSet::last);
+        last.map_or(self.now_us.minute(), |it| it + 1) > minutes.last
             && !day.postponed.get(&source).is_some_and(|it| it.contains_any(minutes))
     }
 
@@ -407,10 +412,10 @@ impl RebuildStep {
                         !contains(&self.stored_ids, source, it.first.wrapping_sub(1))
                     })
         });
-        let (end_us, none) = (candle.open_us + MINUTE_US, IdSet::new());
+        let (end_us, none) = (candle.open_us + Micros::MINUTE, IdSet::new());
         let (proven_to, not_issued) =
             self.proofs.get(source).map_or((WallTime(0), &none), |(to, ids)| (*to, ids));
-        if self.proofs.contains_key(source) && proven_to.0 * 1000 < end_us {
+        if self.proofs.contains_key(source) && proven_to.micros() < end_us {
             return is_touched.then_some(LiveMinuteRebuild::Waiting);
         }
         let held = self.stored_ids.get(source).unwrap_or(&none);
@@ -435,8 +440,8 @@ impl RebuildStep {
         folder: &Folder,
         day: &StaleDay,
         selection: &Selection,
-    ) -> Result<BTreeMap<(String, u64), MinuteAggregate>, WriterError> {
-        let mut sums = BTreeMap::<(String, u64), MinuteAggregate>::new();
+    ) -> Result<BTreeMap<(String, Minute), MinuteAggregate>, WriterError> {
+        let mut sums = BTreeMap::<(String, Minute), MinuteAggregate>::new();
         for file in day.trade_files.iter().filter(|file| selection.may_be_in_file(file)) {
             let mut scanner = Scanner::open(folder.open_file(TRADES, file)?)?;
             while let Some(runs) = scanner.trades(selection)? {
@@ -446,12 +451,12 @@ impl RebuildStep {
         Ok(sums)
     }
 
-    fn add_run(&self, sums: &mut BTreeMap<(String, u64), MinuteAggregate>, run: &TradeRun) {
+    fn add_run(&self, sums: &mut BTreeMap<(String, Minute), MinuteAggregate>, run: &TradeRun) {
         let (source, TradeRun { venue, symbol, trades }) = (run.source(), run);
         let imported = self.imported_ids.get(&source);
-        for (open_us, rows) in trades.periods(MINUTE_US) {
+        for (open_us, rows) in trades.periods(Micros::MINUTE) {
             let first = trades.row(rows.start);
-            let summed = sums.entry((source.clone(), open_us / MINUTE_US));
+            let summed = sums.entry((source.clone(), open_us.minute()));
             let summed =
                 summed.and_modify(|it| it.sum.add(first)).or_insert_with(|| MinuteAggregate {
                     sum: MinuteSum::new(venue.clone(), symbol.clone(), first),

@@ -13,6 +13,7 @@ use crate::tiers::cold::TRADES;
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::import::{BatchImportError, ImportJobResult};
 use crate::tiers::cold::versions::IdsBySource;
+use crate::tiers::cold::versions::MinutesBySource;
 use async_trait::async_trait;
 use cryptorun_archive::delta::note::{ImportNote, VersionNote};
 use cryptorun_archive::delta::version::DataFile;
@@ -43,7 +44,7 @@ struct RemovalStep {
     files: Vec<DataFile>,
     removed_rows_by_source: BTreeMap<String, u64>,
     ids: IdsBySource,
-    stale_minutes: IdsBySource,
+    stale_minutes: MinutesBySource,
     has_more: bool,
 }
 

@@ -5,6 +5,7 @@ use crate::ingest::model::IdRange;
 use crate::scope::conflict::Conflict;
 use crate::supervisor::{BackgroundTask, WriterTask};
 use crate::tiers::cold::folder::Folder;
+use crate::tiers::cold::versions::cast_sets;
 use crate::tiers::cold::versions::{IdsBySource, TableFile, VersionEntry};
 use crate::tiers::cold::{EXTERNAL, TABLES, TRADES, partition_date};
 use cryptorun_archive::delta::note::VersionNote;
@@ -13,7 +14,6 @@ use cryptorun_archive::file::FileError;
 use cryptorun_archive::tables::trades::synthetic_ids::is_synthetic_id;
 use cryptorun_archive::tables::trades::{self, TableTrade, TradeRun, TradeValues};
 use cryptorun_core::types::position::Hash;
-use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use std::collections::BTreeSet;
 
@@ -32,7 +32,7 @@ impl TableWriter {
             let released = if table == TRADES {
                 self.ids_only_in_lost_files(&lost).await?
             } else if table == EXTERNAL {
-                self.spans_of_lost_files(&lost).await?
+                cast_sets(self.spans_of_lost_files(&lost).await?)
             } else {
                 IdsBySource::new()
             };
@@ -91,7 +91,7 @@ impl TableWriter {
     ) -> Result<Option<VersionEntry>, WriterError> {
         while let Some(Conflict { kept, other, .. }) = self.corrections.last().cloned() {
             let times = [kept.at_us, other.at_us];
-            let days = BTreeSet::from(times.map(|at_us| partition_date(WallTime(at_us / 1000))));
+            let days = BTreeSet::from(times.map(|at_us| partition_date(at_us.wall())));
             let files = self.versions().run_query(move |store| {
                 let mut files = Vec::new();
                 for date in days {

@@ -77,7 +77,7 @@ pub fn split_range(span: IdRange) -> Vec<IdRange> {
 fn hash(trade: &Trade) -> u64 {
     let Trade { source: _, id, at_us, price, qty, price_scale, qty_scale, taker } = trade;
     let mut bytes = [0; 35];
-    let numbers = [*id, *at_us, price.cast_unsigned(), qty.cast_unsigned()];
+    let numbers = [*id, at_us.0, price.cast_unsigned(), qty.cast_unsigned()];
     for (to, number) in bytes.chunks_exact_mut(8).zip(numbers) {
         to.copy_from_slice(&number.to_le_bytes());
     }

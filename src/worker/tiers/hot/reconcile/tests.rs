@@ -14,6 +14,7 @@ use crate::tiers::hot::tests::feed_of_source;
 use crate::tiers::hot::tests::{hot_config, scope, trade};
 use async_trait::async_trait;
 use bytes::Bytes;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_platform::clock::TokioClock;
 use cryptorun_platform::disk::SimDisk;
 use cryptorun_platform::net::{CallError, Peers};
@@ -55,8 +56,8 @@ impl TradeHistory for FakeHistory {
     async fn trades(
         &self,
         _: &Source,
-        from_us: u64,
-        to_us: u64,
+        from_us: Micros,
+        to_us: Micros,
     ) -> Result<Vec<Trade>, HistoryError> {
         let within = |trade: &&Trade| (from_us..to_us).contains(&trade.at_us);
         Ok(self.0.iter().filter(within).cloned().collect())
@@ -66,7 +67,7 @@ impl TradeHistory for FakeHistory {
         &self,
         _: &Source,
         ids: IdRange,
-        _: RangeInclusive<u64>,
+        _: RangeInclusive<Micros>,
     ) -> Result<ListedTrades, HistoryError> {
         let trades = self.0.iter().filter(|trade| ids.contains(trade.id)).cloned().collect();
         Ok(ListedTrades { trades, ..ListedTrades::default() })
@@ -210,7 +211,7 @@ async fn assert_regions_converge<const COUNT: u64>() {
 
 #[tokio::test(start_paused = true)]
 async fn venue_version_wins_a_conflict_in_every_region() {
-    let corrupted = |id| Trade { price: 7, at_us: trade(id).at_us + 1, ..trade(id) };
+    let corrupted = |id| Trade { price: 7, at_us: trade(id).at_us + Micros(1), ..trade(id) };
     // The venue lists trade 500 but not trade 900, for which the later version wins.
     let has = |at: usize, id: u64| {
         Some(if at == 1 && [500, 900].contains(&id) { corrupted(id) } else { trade(id) })

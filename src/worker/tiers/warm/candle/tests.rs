@@ -21,7 +21,7 @@ fn aggregator_with(trades: impl IntoIterator<Item = Trade>) -> Aggregator {
 
 /// Closes and returns all candles.
 fn close_all(mut aggregator: Aggregator) -> Vec<Candle> {
-    aggregator.advance_watermark(&source(), u64::MAX);
+    aggregator.advance_watermark(&source(), Micros::MAX);
     aggregator.drain(false)
 }
 
@@ -29,7 +29,7 @@ fn close_all(mut aggregator: Aggregator) -> Vec<Candle> {
 fn reference_candles(trades: &[Trade]) -> Vec<(u64, [i64; 4], i128, i128, u64)> {
     let unique: BTreeMap<u64, &Trade> = trades.iter().map(|trade| (trade.id, trade)).collect();
     let mut minutes: BTreeMap<u64, Vec<&Trade>> = BTreeMap::new();
-    unique.values().for_each(|t| minutes.entry(t.at_us / MINUTE).or_default().push(t));
+    unique.values().for_each(|t| minutes.entry((t.at_us / MINUTE).0).or_default().push(t));
     let sum = |(minute, trades): (u64, Vec<&Trade>)| {
         let prices: Vec<i64> = trades.iter().map(|t| t.price).collect();
         let (high, low) = (prices.iter().max().unwrap(), prices.iter().min().unwrap());
@@ -43,7 +43,7 @@ fn reference_candles(trades: &[Trade]) -> Vec<(u64, [i64; 4], i128, i128, u64)> 
 
 fn candle_values(candles: &[Candle]) -> Vec<(u64, [i64; 4], i128, i128, u64)> {
     let show = |c: &Candle| {
-        (c.open_us, [c.open, c.high, c.low, c.close], c.volume, c.quote_volume, c.trades)
+        (c.open_us.0, [c.open, c.high, c.low, c.close], c.volume, c.quote_volume, c.trades)
     };
     candles.iter().map(show).collect()
 }
@@ -51,18 +51,18 @@ fn candle_values(candles: &[Candle]) -> Vec<(u64, [i64; 4], i128, i128, u64)> {
 #[test]
 fn candle_closes_once_the_watermark_exceeds_the_lateness() {
     let mut aggregator = aggregator_with((0..90).map(trade));
-    aggregator.advance_watermark(&source(), MINUTE + LATENESS - 1);
+    aggregator.advance_watermark(&source(), Micros(MINUTE + LATENESS - 1));
     assert_eq!(aggregator.drain(false), []);
-    aggregator.advance_watermark(&source(), MINUTE + LATENESS);
+    aggregator.advance_watermark(&source(), Micros(MINUTE + LATENESS));
     let candles = aggregator.drain(false);
     let [first] = candles.as_slice() else { panic!("one candle, not {candles:?}") };
-    assert_eq!((first.open_us, first.trades, first.state), (0, 60, CandleState::Closed));
+    assert_eq!((first.open_us.0, first.trades, first.state), (0, 60, CandleState::Closed));
     assert_eq!((first.first_trade_id, first.last_trade_id, first.revision), (0, 59, 0));
     assert!(first.complete);
     assert_eq!(aggregator.drain(false), [], "the candle was already drained");
     // A watermark never goes back.
-    aggregator.advance_watermark(&source(), 1);
-    assert_eq!(aggregator.watermark(&source()), Some(MINUTE + LATENESS));
+    aggregator.advance_watermark(&source(), Micros(1));
+    assert_eq!(aggregator.watermark(&source()), Some(Micros(MINUTE + LATENESS)));
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn a_candle_stored_without_taker_buy_volume_never_gets_a_partial_one() {
 #[test]
 fn late_trade_produces_a_new_revision() {
     let mut aggregator = aggregator_with((0..60).filter(|id| *id != 30).map(trade));
-    aggregator.advance_watermark(&source(), 2 * MINUTE);
+    aggregator.advance_watermark(&source(), Micros(2 * MINUTE));
     aggregator.set_proof(&source(), IdSet::new(), WallTime(2 * MINUTE / 1000));
     let before = aggregator.drain(false);
     assert_eq!((before[0].revision, before[0].complete), (0, false));
@@ -109,9 +109,9 @@ fn late_trade_produces_a_new_revision() {
 #[test]
 fn late_trade_in_an_empty_minute_is_a_revision() {
     let mut aggregator = aggregator_with([trade(1)]);
-    aggregator.advance_watermark(&source(), 5 * MINUTE);
+    aggregator.advance_watermark(&source(), Micros(5 * MINUTE));
     aggregator.drain(false);
-    let late = Trade { at_us: 2 * MINUTE, ..trade(2) };
+    let late = Trade { at_us: Micros(2 * MINUTE), ..trade(2) };
     assert_eq!(aggregator.apply(&late), Ok(ApplyOutcome::RevisedClosedCandle));
     let candles = aggregator.drain(false);
     assert_eq!((candles[0].state, candles[0].revision), (CandleState::Revised, 1));
@@ -123,7 +123,7 @@ fn open_candle_is_drained_on_request_and_closes_unrevised() {
     assert_eq!(aggregator.drain(false), []);
     assert_eq!(aggregator.drain(true)[0].state, CandleState::Open);
     assert_eq!(aggregator.drain(true), [], "nothing changed since");
-    aggregator.advance_watermark(&source(), 2 * MINUTE);
+    aggregator.advance_watermark(&source(), Micros(2 * MINUTE));
     let closed = aggregator.drain(false);
     assert_eq!((closed[0].state, closed[0].revision), (CandleState::Closed, 0));
 }
@@ -143,8 +143,8 @@ fn proof_completes_the_newest_candle_until_a_later_hole() {
         aggregator.drain(false).iter().map(|candle| candle.complete).collect::<Vec<_>>()
     };
     let prove =
-        |it: &mut Aggregator, skipped| it.set_proof(&source(), skipped, WallTime(MINUTE / 1000));
-    assert_eq!(flags(&|it| it.advance_watermark(&source(), 2 * MINUTE)), [false]);
+        |it: &mut Aggregator, skipped| it.set_proof(&source(), skipped, Micros::MINUTE.wall());
+    assert_eq!(flags(&|it| it.advance_watermark(&source(), Micros(2 * MINUTE))), [false]);
     assert_eq!(flags(&|it| prove(it, IdSet::new())), [true]);
     assert_eq!(flags(&|it| drop(it.apply(&trade(200)))), [false]);
     assert_eq!(flags(&|it| prove(it, IdSet::span(60, 199))), [true]);
@@ -163,7 +163,7 @@ fn new_holder_counts_no_trade_twice() {
 
     // The first holder stored three minutes. The last one is open and has a gap.
     let mut first = aggregator_with((0..150).filter(|id| *id != 140).map(trade));
-    first.advance_watermark(&source(), 2 * MINUTE + LATENESS);
+    first.advance_watermark(&source(), Micros(2 * MINUTE + LATENESS));
     let stored = first.drain(true);
     assert_eq!(stored.len(), 3);
 
@@ -177,8 +177,8 @@ fn new_holder_counts_no_trade_twice() {
         added += usize::from(outcome == ApplyOutcome::Added);
     }
     assert_eq!(added, 51, "id 140 and the fifty after 149");
-    successor.advance_watermark(&source(), u64::MAX);
-    let mut all: BTreeMap<u64, Candle> = stored.into_iter().map(|c| (c.open_us, c)).collect();
+    successor.advance_watermark(&source(), Micros::MAX);
+    let mut all: BTreeMap<Micros, Candle> = stored.into_iter().map(|c| (c.open_us, c)).collect();
     all.extend(successor.drain(false).into_iter().map(|c| (c.open_us, c)));
     assert_eq!(all.into_values().collect::<Vec<_>>(), whole);
 }
@@ -188,7 +188,7 @@ fn trade_older_than_the_seed_starts_no_candle() {
     let stored = close_all(aggregator_with((120..240).map(trade)));
     let mut successor = aggregator();
     successor.seed(stored).expect("sound");
-    assert_eq!(successor.apply(&trade(119)), Ok(ApplyOutcome::Evicted { open_us: MINUTE }));
+    assert_eq!(successor.apply(&trade(119)), Ok(ApplyOutcome::Evicted { open_us: Micros(MINUTE) }));
     assert_eq!(successor.drain(true), []);
 }
 
@@ -198,7 +198,7 @@ fn repaired_minute_before_a_closed_candle_is_not_open_after_a_start() {
     let mut successor = aggregator();
     successor.seed(close_all(aggregator_with((0..60).chain(120..180).map(trade)))).expect("sound");
     successor.apply(&trade(60)).expect("small numbers");
-    let repaired = successor.drain(true).into_iter().find(|it| it.open_us == MINUTE);
+    let repaired = successor.drain(true).into_iter().find(|it| it.open_us == Micros(MINUTE));
     assert_eq!(repaired.map(|it| it.state), Some(CandleState::Revised));
 }
 
@@ -209,14 +209,14 @@ fn evicted_candle_can_be_reloaded_and_revised() {
     for id in (0..180).filter(|id| *id != 7) {
         aggregator.apply(&trade(id)).expect("small numbers");
     }
-    aggregator.advance_watermark(&source(), u64::MAX);
+    aggregator.advance_watermark(&source(), Micros::MAX);
     let stored = aggregator.drain(false);
     assert_eq!(aggregator.apply(&trade(8)), Ok(ApplyOutcome::Duplicate));
-    assert_eq!(aggregator.apply(&trade(7)), Ok(ApplyOutcome::Evicted { open_us: 0 }));
+    assert_eq!(aggregator.apply(&trade(7)), Ok(ApplyOutcome::Evicted { open_us: Micros::ZERO }));
     aggregator.seed(vec![stored[0].clone()]).expect("sound");
     assert_eq!(aggregator.apply(&trade(7)), Ok(ApplyOutcome::RevisedClosedCandle));
     let revised = aggregator.drain(false);
-    assert_eq!((revised[0].open_us, revised[0].trades, revised[0].revision), (0, 60, 1));
+    assert_eq!((revised[0].open_us.0, revised[0].trades, revised[0].revision), (0, 60, 1));
 }
 
 #[test]
@@ -229,11 +229,11 @@ fn inconsistent_stored_candle_is_rejected() {
     };
     assert!(refuse(|c| c.trades += 1).contains("61 trades"));
     assert!(refuse(|c| c.low = c.high + 1).contains("low and high"));
-    assert!(refuse(|c| c.interval_us += 1).contains("interval"));
+    assert!(refuse(|c| c.interval_us += Micros(1)).contains("interval"));
     assert!(refuse(|c| c.first_trade_id = c.last_trade_id + 1).contains("above its last"));
     assert!(refuse(|c| c.holes = vec![IdRange { first: 0, last: 3 }]).contains("hole"));
 
-    let shifted = Candle { open_us: MINUTE, ..valid.clone() };
+    let shifted = Candle { open_us: Micros(MINUTE), ..valid.clone() };
     let both = aggregator().seed(vec![valid.clone(), shifted]);
     assert!(matches!(both, Err(SeedError::Overlap { .. })));
     let mut twice = aggregator();
@@ -273,7 +273,7 @@ fn any_trades() -> impl Strategy<Value = Vec<Trade>> {
             clock += step;
             let at_us = clock - (step * 7919) % 1_000_000;
             let taker = if qty % 2 == 0 { Side::Buy } else { Side::Sell };
-            trades.push(Trade { price, qty, taker, at_us, ..trade(id as u64) });
+            trades.push(Trade { price, qty, taker, at_us: Micros(at_us), ..trade(id as u64) });
         }
         trades
     })
@@ -301,18 +301,18 @@ proptest! {
     #[test]
     fn late_trades_end_at_the_same_values((trades, delivered) in any_trades_with_shuffled_copy(), at in 0usize..200) {
         let mut aggregator = aggregator();
-        let mut last: BTreeMap<u64, Candle> = BTreeMap::new();
+        let mut last: BTreeMap<Micros, Candle> = BTreeMap::new();
         for (n, trade) in delivered.iter().enumerate() {
             aggregator.apply(trade).expect("small numbers");
             if n == at {
-                aggregator.advance_watermark(&source(), u64::MAX);
+                aggregator.advance_watermark(&source(), Micros::MAX);
             }
             for candle in aggregator.drain(true) {
                 let before = last.insert(candle.open_us, candle.clone());
                 prop_assert!(before.is_none_or(|b| b.state == CandleState::Open || b.revision < candle.revision));
             }
         }
-        aggregator.advance_watermark(&source(), u64::MAX);
+        aggregator.advance_watermark(&source(), Micros::MAX);
         last.extend(aggregator.drain(true).into_iter().map(|candle| (candle.open_us, candle)));
         prop_assert_eq!(candle_values(&last.into_values().collect::<Vec<_>>()), reference_candles(&trades));
     }
@@ -325,13 +325,13 @@ proptest! {
         let stored = first.drain(true);
         let mut second = aggregator();
         second.seed(stored.clone()).expect("the stored candles are valid");
-        let mut last: BTreeMap<u64, Candle> = stored.into_iter().map(|c| (c.open_us, c)).collect();
+        let mut last: BTreeMap<Micros, Candle> = stored.into_iter().map(|c| (c.open_us, c)).collect();
         let mut forgotten = 0;
         for trade in &delivered {
             let outcome = second.apply(trade).expect("small numbers");
             forgotten += usize::from(matches!(outcome, ApplyOutcome::Evicted { .. }));
         }
-        second.advance_watermark(&source(), u64::MAX);
+        second.advance_watermark(&source(), Micros::MAX);
         last.extend(second.drain(false).into_iter().map(|candle| (candle.open_us, candle)));
         let result = candle_values(&last.into_values().collect::<Vec<_>>());
         let wanted = reference_candles(&trades);

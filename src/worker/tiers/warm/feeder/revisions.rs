@@ -9,6 +9,7 @@ use crate::tiers::coverage::StoredIds;
 use crate::tiers::warm::candle::{Aggregator, ApplyOutcome, Candle, CandleState};
 use crate::tiers::warm::extent;
 use cryptorun_client::session::state::ClockState;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
 
@@ -48,7 +49,7 @@ impl Feeder {
         mut ids: SourceIds,
     ) -> Result<(), FeederError> {
         let interval_us = self.interval_us();
-        let mut minutes: BTreeMap<(Source, u64), Vec<Trade>> = BTreeMap::new();
+        let mut minutes: BTreeMap<(Source, Micros), Vec<Trade>> = BTreeMap::new();
         for trade in trades {
             minutes.entry(self.minute_of(&trade)).or_default().push(trade);
         }
@@ -56,8 +57,8 @@ impl Feeder {
         for ((source, open_us), trades) in minutes {
             let of = source.clone();
             let near = self.stored.query(move |store| {
-                let mut near = store.candles_latest(&of, 0, open_us, 1)?;
-                near.extend(store.candles(&of, open_us, u64::MAX, 2)?);
+                let mut near = store.candles_latest(&of, Micros::ZERO, open_us, 1)?;
+                near.extend(store.candles(&of, open_us, Micros::MAX, 2)?);
                 Ok((near, store.observer().damage.has(&of, open_us)))
             });
             let (near, is_damaged) = near.await?;
@@ -81,7 +82,7 @@ impl Feeder {
         }
         let Some(candles) = &mut self.candles else { return Ok(()) };
         for (source, ids) in &mut ids {
-            let all_minutes = (source.clone(), 0)..=(source.clone(), u64::MAX);
+            let all_minutes = (source.clone(), Micros::ZERO)..=(source.clone(), Micros::MAX);
             if self.old_revisions.range(all_minutes).next().is_some() {
                 *ids = candles.extend_ids(source, ids);
             }
@@ -169,7 +170,7 @@ impl Feeder {
         for (source, open_us) in self.awaiting_repair.keys().cloned().collect::<Vec<_>>() {
             let of = source.clone();
             let repaired = self.stored.query(move |store| {
-                let row = store.candles(&of, open_us, open_us + 1, 1)?.pop();
+                let row = store.candles(&of, open_us, open_us + Micros(1), 1)?.pop();
                 Ok((!store.observer().damage.has(&of, open_us)).then_some(row))
             });
             let (Some(row), Some(candles)) = (repaired.await?, &mut self.candles) else { continue };
@@ -198,12 +199,12 @@ impl Feeder {
     }
 
     /// Returns the source and the open time of a trade's candle.
-    pub(super) fn minute_of(&self, trade: &Trade) -> (Source, u64) {
-        (trade.source.clone(), trade.at_us - trade.at_us % self.interval_us())
+    pub(super) fn minute_of(&self, trade: &Trade) -> (Source, Micros) {
+        (trade.source.clone(), trade.at_us.floor(self.interval_us()))
     }
 
-    fn interval_us(&self) -> u64 {
-        u64::try_from(self.settings.interval.as_micros()).unwrap_or(u64::MAX).max(1)
+    fn interval_us(&self) -> Micros {
+        Micros::from(self.settings.interval).max(Micros(1))
     }
 }
 

@@ -26,8 +26,7 @@ pub(super) fn expire(tx: &Transaction<'_>, seq: u64, proofs: &Proofs) -> rusqlit
         let proven_to = proofs.get(&source).map(|it| it.proven_to);
         let before =
             proven_to.map_or(proofs.expired_before(), |it| it.min(proofs.expired_before()));
-        has_removed |=
-            expire_source(tx, seq, &source, before.0.saturating_mul(1000).cast_signed())?;
+        has_removed |= expire_source(tx, seq, &source, before.micros().cast_signed())?;
     }
     Ok(has_removed)
 }

@@ -8,30 +8,31 @@ use crate::storage::fenced_log::record::sealed_at;
 use crate::storage::fenced_log::store::{Store, StoreError};
 use crate::tiers::warm::batch::{decode_row, state_code};
 use crate::tiers::warm::candle::{Candle, CandleState};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
 use rusqlite::{Connection, OptionalExtension, params};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// The time within which a candle is normally closed and proven, counted from its start.
-const SETTLED_WITHIN_US: u64 = 5 * 60_000_000;
+const SETTLED_WITHIN_US: Micros = Micros::mins(5);
 
 /// A candle that late trades changed or created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LateChange {
-    pub open_us: u64,
-    pub written_us: u64,
+    pub open_us: Micros,
+    pub written_us: Micros,
 }
 
 /// The times of records by their numbers, for use across calls. `None` if the record is no longer stored.
-pub type RecordTimes = BTreeMap<i64, Option<u64>>;
+pub type RecordTimes = BTreeMap<i64, Option<Micros>>;
 
 impl CandleStore {
     /// Returns the late changes among a source's candles that open in `times`, newest candle first.
     pub fn late_changes(
         &self,
         source: &Source,
-        times: Range<u64>,
+        times: Range<Micros>,
         record_times: &mut RecordTimes,
     ) -> Result<Vec<LateChange>, StoreError> {
         find(self.connection(), source, times, record_times)
@@ -40,7 +41,11 @@ impl CandleStore {
 
     /// Returns the first record from `from_seq` on that was written at `at_us` or later, unless the record before it is
     /// no longer stored.
-    pub fn first_record_since(&self, at_us: u64, from_seq: u64) -> Result<Option<u64>, StoreError> {
+    pub fn first_record_since(
+        &self,
+        at_us: Micros,
+        from_seq: u64,
+    ) -> Result<Option<u64>, StoreError> {
         let end = self.position().seq + 1;
         let time_of = |seq: u64| {
             sealed_at_us(self.connection(), seq.cast_signed()).map_err(|it| self.classify_error(it))
@@ -67,21 +72,21 @@ impl CandleStore {
 fn find(
     db: &Connection,
     source: &Source,
-    times: Range<u64>,
+    times: Range<Micros>,
     record_times: &mut RecordTimes,
 ) -> rusqlite::Result<Vec<LateChange>> {
     let mut query = db.prepare_cached(
         "SELECT open_us, seq, CASE WHEN state = ?5 THEN row END FROM candle
          WHERE venue = ?1 AND symbol = ?2 AND open_us >= ?3 AND open_us < ?4 ORDER BY open_us DESC",
     )?;
-    let [start, end] = [times.start, times.end].map(|it| i64::try_from(it).unwrap_or(i64::MAX));
+    let [start, end] = [times.start, times.end].map(|it| i64::try_from(it.0).unwrap_or(i64::MAX));
     let revised = state_code(CandleState::Revised);
     let mut rows =
         query.query(params![source.venue.code(), source.symbol.as_str(), start, end, revised])?;
     // The record numbers and open times of the later candles that were written in time. Both descend.
-    let (mut in_time, mut changes) = (Vec::<(i64, u64)>::new(), Vec::new());
+    let (mut in_time, mut changes) = (Vec::<(i64, Micros)>::new(), Vec::new());
     while let Some(row) = rows.next()? {
-        let (open_us, last_seq) = (row.get::<_, i64>(0)?.cast_unsigned(), row.get(1)?);
+        let (open_us, last_seq) = (Micros(row.get::<_, i64>(0)?.cast_unsigned()), row.get(1)?);
         let (seq, is_revised) =
             match row.get_ref(2)?.as_blob().ok().and_then(|it| decode_row(it).ok()) {
                 Some(candle) => last_change_of_values(db, candle, last_seq)?,
@@ -97,7 +102,7 @@ fn find(
         };
         // Without the record, the first candle that was written after it shows its time.
         let next = in_time[..in_time.partition_point(|(it, _)| *it > seq)].last();
-        let estimate_us = next.map_or(u64::MAX, |(_, open_us)| open_us + SETTLED_WITHIN_US);
+        let estimate_us = next.map_or(Micros::MAX, |(_, open_us)| open_us + SETTLED_WITHIN_US);
         changes.push(LateChange { open_us, written_us: sealed_us.unwrap_or(estimate_us) });
     }
     Ok(changes)
@@ -129,8 +134,8 @@ fn last_change_of_values(
     Ok((seq, false))
 }
 
-fn sealed_at_us(db: &Connection, seq: i64) -> rusqlite::Result<Option<u64>> {
+fn sealed_at_us(db: &Connection, seq: i64) -> rusqlite::Result<Option<Micros>> {
     let mut query = db.prepare_cached("SELECT substr(bytes, 1, 128) FROM batch WHERE seq = ?1")?;
     let start: Option<Vec<u8>> = query.query_row([seq], |row| row.get(0)).optional()?;
-    Ok(start.and_then(|it| sealed_at(&it).ok()).map(|at| at.0.saturating_mul(1000)))
+    Ok(start.and_then(|it| sealed_at(&it).ok()).map(|at| at.micros()))
 }

@@ -11,6 +11,7 @@ use crate::storage::fenced_log::store::{Recovery, Store, StoreError};
 use crate::storage::findings::StoredPart;
 use crate::tiers::warm::candle::Candle;
 use crate::tiers::warm::damage::Flaw;
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Position;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -21,7 +22,7 @@ const COLUMNS: [&str; 9] =
     ["venue", "symbol", "open_us", "revision", "state", "seq", "row", "sum", "quarantined"];
 
 /// For each candle open time, the number of intact rows of all sources and the sum of their checksums.
-pub type MinuteDigests = BTreeMap<u64, (u32, i64)>;
+pub type MinuteDigests = BTreeMap<Micros, (u32, i64)>;
 
 /// The result of scanning the candles of one time range at one log position: their digests, and any damaged or missing
 /// rows.
@@ -35,29 +36,31 @@ pub struct BucketScan {
 #[derive(Clone, Debug)]
 pub struct RowFault {
     pub source: Source,
-    pub times: Range<u64>,
+    pub times: Range<Micros>,
     pub flaw: Flaw,
     /// Ids that the store's id table lists but no row holds.
     pub missing_ids: IdSet,
 }
 
 /// Replacement rows by source and open time. `None` deletes the row.
-pub type Patch = BTreeMap<(Source, u64), Option<Candle>>;
+pub type Patch = BTreeMap<(Source, Micros), Option<Candle>>;
 
 impl CandleStore {
     /// Returns the open times of the oldest and the newest row.
-    pub fn time_span(&self) -> Result<Option<(u64, u64)>, StoreError> {
+    pub fn time_span(&self) -> Result<Option<(Micros, Micros)>, StoreError> {
         let mut times = BTreeSet::new();
         for source in self.sources()? {
             for end in [SELECT_EARLIEST_IN_RANGE, SELECT_LATEST_IN_RANGE] {
-                times.extend(self.range(end, &source, 0..u64::MAX, 1)?.iter().map(open_time));
+                times.extend(
+                    self.range(end, &source, Micros::ZERO..Micros::MAX, 1)?.iter().map(open_time),
+                );
             }
         }
         Ok(times.first().copied().zip(times.last().copied()))
     }
 
     /// Verifies every row that opens within `times`.
-    pub fn scan(&self, times: Range<u64>) -> Result<BucketScan, StoreError> {
+    pub fn scan(&self, times: Range<Micros>) -> Result<BucketScan, StoreError> {
         let mut scan =
             BucketScan { at: self.position(), digests: MinuteDigests::new(), faults: Vec::new() };
         let counted = self.ids()?;
@@ -78,7 +81,7 @@ impl CandleStore {
                     }
                 };
                 let Some(flaw) = flaw else { continue };
-                let (source, times) = (source.clone(), open_time(row)..open_time(row) + 1);
+                let (source, times) = (source.clone(), open_time(row)..open_time(row) + Micros(1));
                 scan.faults.push(RowFault { source, times, flaw, missing_ids: IdSet::new() });
             }
             if let Some(counted) = counted.get(&source).filter(|_| scan.faults.len() == faults) {
@@ -92,13 +95,14 @@ impl CandleStore {
     fn find_missing_rows(
         &self,
         source: &Source,
-        times: &Range<u64>,
+        times: &Range<Micros>,
         inside: Vec<StoredRow>,
         counted: &IdSet,
     ) -> Result<Option<RowFault>, StoreError> {
-        let before = self.range(SELECT_LATEST_IN_RANGE, source, 0..times.start, NEIGHBOUR_ROWS)?;
+        let before =
+            self.range(SELECT_LATEST_IN_RANGE, source, Micros::ZERO..times.start, NEIGHBOUR_ROWS)?;
         let after =
-            self.range(SELECT_EARLIEST_IN_RANGE, source, times.end..u64::MAX, NEIGHBOUR_ROWS)?;
+            self.range(SELECT_EARLIEST_IN_RANGE, source, times.end..Micros::MAX, NEIGHBOUR_ROWS)?;
         // A damaged neighbour's ids are unknown. The scan of its own bucket reports that row.
         if before.iter().chain(&after).any(Result::is_err) {
             return Ok(None);
@@ -112,8 +116,8 @@ impl CandleStore {
         let held =
             before.iter().chain(&inside).chain(&after).flat_map(|it| Vec::from(it.ids())).collect();
         let missing_ids = counted.within(&IdSet::span(first, last)).without(&held);
-        let times = before.first().map_or(0, |it| it.open_us)
-            ..after.first().map_or(u64::MAX, |it| it.open_us);
+        let times = before.first().map_or(Micros::ZERO, |it| it.open_us)
+            ..after.first().map_or(Micros::MAX, |it| it.open_us);
         let fault = RowFault { source: source.clone(), times, flaw: Flaw::Missing, missing_ids };
         Ok((!fault.missing_ids.is_empty()).then_some(fault))
     }
@@ -122,7 +126,7 @@ impl CandleStore {
     pub fn rows_within(
         &self,
         only: Option<&Source>,
-        times: Range<u64>,
+        times: Range<Micros>,
         limit: usize,
     ) -> Result<Vec<Candle>, StoreError> {
         let mut rows = Vec::new();
@@ -157,7 +161,7 @@ impl CandleStore {
         })?;
         self.findings().count_repairs(StoredPart::Candle, patch.len().max(1) as u64);
         patch.keys().for_each(|(source, open_us)| {
-            self.observer().damage.clear(source, *open_us..open_us + 1)
+            self.observer().damage.clear(source, *open_us..open_us + Micros(1))
         });
         self.observer().on_replaced();
         Ok(true)
@@ -188,6 +192,6 @@ impl CandleStore {
     }
 }
 
-fn open_time(row: &StoredRow) -> u64 {
+fn open_time(row: &StoredRow) -> Micros {
     row.as_ref().map_or_else(|damaged| damaged.open_us, |(candle, _)| candle.open_us)
 }

@@ -13,8 +13,8 @@ use crate::tiers::warm::damage::Flaw;
 use crate::tiers::warm::store::CandleStore;
 use crate::tiers::warm::store::scan::{BucketScan, MinuteDigests, Patch, RowFault};
 use cryptorun_core::model::checks::{Check, CheckResult};
+use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Position;
-use cryptorun_core::types::time::WallTime;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -47,8 +47,8 @@ pub(super) struct BucketResult {
 /// A request to another region's validator. Variants are sent by index.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) enum CandleRequest {
-    Digests(Range<u64>),
-    Rows(Option<Source>, Range<u64>),
+    Digests(Range<Micros>),
+    Rows(Option<Source>, Range<Micros>),
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -74,19 +74,22 @@ impl CandleRequest {
     }
 }
 
-type Rows = BTreeMap<(Source, u64), Candle>;
+type Rows = BTreeMap<(Source, Micros), Candle>;
 
 /// The result of comparing rows with other regions.
 struct RowComparison {
     patch: Patch,
     /// An intact row that differs between regions, with no majority for either value.
-    disputed_row: Option<(Source, u64)>,
+    disputed_row: Option<(Source, Micros)>,
     /// Whether every other member region took part.
     is_exhaustive: bool,
 }
 
 impl CandleValidator {
-    pub(super) async fn check_bucket(&self, times: Range<u64>) -> Result<BucketResult, StoreError> {
+    pub(super) async fn check_bucket(
+        &self,
+        times: Range<Micros>,
+    ) -> Result<BucketResult, StoreError> {
         let (mut read_time, mut has_findings) = (Duration::ZERO, false);
         for attempt in 1.. {
             let (begun, of) = (self.platform.clock.boot(), times.clone());
@@ -136,7 +139,7 @@ impl CandleValidator {
     async fn compare_digests(
         &self,
         scan: &BucketScan,
-        times: &Range<u64>,
+        times: &Range<Micros>,
         is_repaired: &mut bool,
     ) -> Result<(CheckResult, bool), StoreError> {
         let (mut differing, mut is_catching_up) = (BTreeSet::new(), false);
@@ -148,7 +151,7 @@ impl CandleValidator {
                 }
                 ComparisonResponse::Comparable(CandleResponse { digests, .. }) => {
                     let minutes = digests.keys().chain(scan.digests.keys());
-                    let differs = |minute: &u64| digests.get(minute) != scan.digests.get(minute);
+                    let differs = |minute: &Micros| digests.get(minute) != scan.digests.get(minute);
                     differing.extend(minutes.copied().filter(differs));
                 }
                 ComparisonResponse::OtherPosition => is_catching_up = true,
@@ -161,9 +164,9 @@ impl CandleValidator {
         let mut result = CheckResult::Inconclusive("the other region's copy lacks rows".to_owned());
         for minute in differing.into_iter().take(REPAIRS_MAX) {
             let RowComparison { patch, disputed_row, .. } =
-                self.compare_rows(scan.at, None, minute..minute + 1).await?;
+                self.compare_rows(scan.at, None, minute..minute + Micros(1)).await?;
             if let Some((source, open_us)) = patch.keys().next().or(disputed_row.as_ref()) {
-                let at = WallTime(open_us / 1000);
+                let at = open_us.wall();
                 result = CheckResult::Fail(format!(
                     "the candle of {source} at {at} differs from another region's"
                 ));
@@ -216,7 +219,7 @@ impl CandleValidator {
         &self,
         at: Position,
         source: Option<Source>,
-        times: Range<u64>,
+        times: Range<Micros>,
     ) -> Result<RowComparison, StoreError> {
         let keyed = |rows: Vec<Vec<u8>>| -> Rows {
             let rows = rows.iter().filter_map(|row| decode_row(row).ok());
@@ -262,6 +265,6 @@ impl CandleValidator {
 fn describe(RowFault { source, times, flaw, missing_ids }: &RowFault) -> String {
     match missing_ids.first() {
         Some(id) => format!("the candle with trade {id} of {source} {flaw}"),
-        None => format!("the candle of {source} at {} {flaw}", WallTime(times.start / 1000)),
+        None => format!("the candle of {source} at {} {flaw}", times.start.wall()),
     }
 }

@@ -8,7 +8,7 @@ use crate::tiers::hot::ReceivedTrade;
 use crate::tiers::warm::candle::{Candle, CandleState};
 use crate::tiers::warm::store::CandleStore;
 use cryptorun_core::model::checks::{Check, CheckResult};
-use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::market_time::Micros;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
@@ -28,7 +28,7 @@ impl CandleValidator {
         let read = move |store: &mut CandleStore| {
             let mut again = Vec::new();
             for (source, open_us) in suspects {
-                again.extend(store.candles(&source, open_us, open_us + 1, 1)?);
+                again.extend(store.candles(&source, open_us, open_us + Micros(1), 1)?);
             }
             Ok((store.newest(SAMPLED_PER_SOURCE)?, again, check_cache(store, validation_count)?))
         };
@@ -72,7 +72,9 @@ impl CandleValidator {
             }
             compared += 1;
             self.hot.ledger().apply_corrections(&mut trades);
-            let own = Candle::with_trades(None, &trades, candle.interval_us.max(1)).ok().flatten();
+            let own = Candle::with_trades(None, &trades, candle.interval_us.max(Micros(1)))
+                .ok()
+                .flatten();
             let differs = !own.is_some_and(|own| own.has_same_numbers(candle));
             self.candles.damage().set_disputed(candle, differs);
             differing.extend(differs.then(|| candle.key()));
@@ -84,7 +86,7 @@ impl CandleValidator {
         }
         match differing.first() {
             Some((source, open_us)) => {
-                let at = WallTime(open_us / 1000);
+                let at = open_us.wall();
                 CheckResult::Fail(format!(
                     "the candle of {source} at {at} differs from this region's trades"
                 ))
@@ -110,7 +112,7 @@ fn check_cache(store: &CandleStore, validation_count: usize) -> Result<CheckResu
         cache.sample(validation_count * SAMPLED_CACHE_SOURCES_MAX, SAMPLED_CACHE_SOURCES_MAX)
     {
         let Some(first) = cached.first() else { continue };
-        if store.candles(&first.source, first.open_us, u64::MAX, cached.len() + 1)? != cached {
+        if store.candles(&first.source, first.open_us, Micros::MAX, cached.len() + 1)? != cached {
             cache.on_replaced();
             let cause = format!("cached candles of {} differ from the stored ones", first.source);
             return Ok(CheckResult::Fail(cause));
@@ -121,8 +123,8 @@ fn check_cache(store: &CandleStore, validation_count: usize) -> Result<CheckResu
 
 /// Compares each symbol's price range across venues, in the newest minute that they have in common.
 fn check_venues(closed: &[Candle]) -> CheckResult {
-    let mut minutes: BTreeMap<(&Symbol, u64), Vec<&Candle>> = BTreeMap::new();
-    let newest = closed.iter().map(|candle| candle.open_us).max().unwrap_or(0);
+    let mut minutes: BTreeMap<(&Symbol, Micros), Vec<&Candle>> = BTreeMap::new();
+    let newest = closed.iter().map(|candle| candle.open_us).max().unwrap_or(Micros::ZERO);
     let is_recent = |candle: &&Candle| newest - candle.open_us <= candle.interval_us;
     for candle in closed.iter().filter(is_recent).filter(|it| it.trades >= ANOMALY_TRADES_MIN) {
         minutes.entry((&candle.source.symbol, candle.open_us)).or_default().push(candle);
