@@ -12,7 +12,7 @@ use cryptorun_core::model::scope::{Epoch, ScopeId, Tier};
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::region::RegionName;
-use cryptorun_core::types::time::{Stamp, WallTime};
+use cryptorun_core::types::time::Stamp;
 use cryptorun_core::types::token::Token;
 use cryptorun_platform::Platform;
 use cryptorun_platform::clock::{Clock, SystemClock};
