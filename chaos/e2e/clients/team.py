@@ -71,7 +71,10 @@ class Team:
         return done.stdout + done.stderr
 
     def until(self, command: str, seconds: int = 120) -> None:
-        wait_for(f"success of {command}", lambda: self.attempt(f"{command} || ! sleep 1").returncode == 0, seconds)
+        try:
+            wait_for(f"success of {command}", lambda: self.attempt(f"{command} || ! sleep 1").returncode == 0, seconds)
+        except Failure as failure:
+            raise Failure(f"{failure}: {self.attempt(command)}") from None
 
     def start(self, name: str, command: str) -> Started:
         self.running[name] = Started(["sh", "-c", f"exec {command}"], self.environment("hosts"), self.folder)
@@ -85,11 +88,13 @@ class Team:
 
     def describe(self, **more: object) -> None:
         venue = {"ws": f"ws://{self.address(EAST, 60)}/v2", "rest": f"http://{self.address(EAST, 61)}"}
-        hosts = {
+        hosts: dict[str, dict[str, Any]] = {
             region: {"address": self.address(region).partition(":")[0], "base_port": self.port}
             | {role: {"data": f"{self.folder}/data/{region}/{role}"} for role in ROLES}
             for region in REGIONS
         }
+        # Resident rows are backed up only to a folder that is named under their host.
+        hosts[EUROPE]["worker"]["backup"] = {"folder": str(self.folder / "backups")}
         deployment = {
             "cluster": "prod",
             "hosts": hosts,
