@@ -58,6 +58,9 @@ async fn fail_storage_of(task: BackgroundTask) {
     let lab = TestWorkers::new();
     let is_scrub = matches!(task, FileScrub | StoreScrub | EventLogScrub);
     lab.state().scrub_every = (!is_scrub).then_some("1h");
+    // A batch log is shortened only after its store has been synced to a file.
+    lab.state().data_dir =
+        matches!(task, StoreScrub | LogTrim).then(|| tempfile::tempdir().unwrap());
     lab.state().writes_csv = task == Writer(WriterTask::CsvCopy);
     lab.state().yaml = "queue: { keep: 1s }".to_owned();
     if task != Writer(WriterTask::Correction) {

@@ -136,9 +136,16 @@ impl HotTier {
         begins
     }
 
-    /// Compares event logs with each worker in turn.
+    /// Compares event logs with each worker in turn. If a worker has trades that were missing here, the workers before
+    /// it are compared again, because they may lack those trades too.
     async fn compare_with_all(&self, others: BTreeSet<(RegionName, u64)>) {
-        for (region, peer_id) in others {
+        let mut repeat_count = 0;
+        for (at, (region, peer_id)) in others.iter().enumerate() {
+            if self.compare(region, *peer_id).await > 0 {
+                repeat_count = at;
+            }
+        }
+        for (region, peer_id) in others.into_iter().take(repeat_count) {
             self.compare(&region, peer_id).await;
         }
         let summary = {
@@ -153,7 +160,8 @@ impl HotTier {
         }
     }
 
-    async fn compare(&self, region: &RegionName, peer_id: u64) {
+    /// Compares with one worker, and returns the number of trades that were missing here.
+    async fn compare(&self, region: &RegionName, peer_id: u64) -> u64 {
         let progress = watch::Sender::new(CompareProgress::default());
         let comparison =
             Comparison { region: region.clone(), progress: progress.subscribe(), error: None };
@@ -173,6 +181,7 @@ impl HotTier {
         if let Some(this) = lock(&self.comparisons.last_run).comparisons.last_mut() {
             this.error = result.err().map(|error| error.to_string());
         }
+        progress.borrow().received
     }
 
     /// Returns the id range to compare for each source that `region` may see. Each range starts after the event log's

@@ -193,8 +193,7 @@ async fn assert_regions_converge<const COUNT: u64>() {
     };
     let mut sites = three_regions(COUNT, vec![], has).await;
     let found = sites[0].compare().await;
-    // The second region lacks that trade too, and learns of it in a comparison of its own.
-    assert_eq!(sites[1].compare().await.received, 1);
+    tokio::time::sleep(POLL_INTERVAL).await; // The run does not wait for the other regions' repairs.
     for site in &sites {
         let has = site.stored_trades();
         let missing: Vec<u64> = (1..=COUNT).filter(|id| !has.contains_key(id)).collect();
@@ -202,8 +201,8 @@ async fn assert_regions_converge<const COUNT: u64>() {
     }
     let lost: u64 =
         (0..3).flat_map(|at| (1..=COUNT).filter(move |id| has(at, *id).is_none())).count() as u64;
-    assert_eq!((found.received + found.sent, found.conflicts), (lost - 1, 0), "{found}");
-    assert!(found.bytes < 2_000, "{found}");
+    assert_eq!((found.received + found.sent, found.conflicts), (lost, 0), "{found}");
+    assert!(found.bytes < 3_000, "{found}");
     let again = sites[1].compare().await;
     assert_eq!((again.received, again.sent, again.conflicts), (0, 0, 0), "{again}");
     assert_eq!(again.compared, COUNT);
