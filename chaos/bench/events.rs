@@ -7,6 +7,7 @@ use crate::{BenchError, ResultExt};
 use clap::Args;
 use cryptorun_archive::tables::liquidity::HotLiquidity;
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_core::wire::{HotQuote, HotStream};
 use cryptorun_lab::demo::operator::Operator;
 use cryptorun_lab::demo::{DemoOptions, Lab, tiers};
@@ -138,7 +139,7 @@ pub fn btc_usd() -> Source {
 pub fn trade(id: u64, at_us: u64) -> FeedEvent {
     let trade = Trade {
         source: btc_usd(),
-        id,
+        id: TradeId(id),
         at_us: Micros(at_us),
         price: 871_234 + (id % 1_000) as i64,
         qty: 1_500_000,

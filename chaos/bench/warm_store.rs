@@ -8,6 +8,7 @@ use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::types::token::Token;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::random::{Random, SeededRandom};
 use cryptorun_worker::ingest::ids::IdSet;
 use cryptorun_worker::ingest::model::{Side, Source, Trade, VenueId};
@@ -93,7 +94,7 @@ impl Market {
             let (id, price, price_scale, qty_scale) = (50_000_000, 10_000_000, 2, 8);
             Ok(Trade {
                 source,
-                id,
+                id: TradeId(id),
                 price,
                 qty: 1,
                 price_scale,

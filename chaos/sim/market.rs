@@ -5,6 +5,7 @@
 use crate::clock::START_WALL_MS;
 use crate::world::World;
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_worker::ingest::ids::IdSet;
 use cryptorun_worker::ingest::model::{Side, Source, Trade, VenueId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,7 +46,8 @@ impl VenueState {
     /// Returns the ids of the trades that the venue's history lists at `now_us`.
     pub fn listed_ids(&self, source: &Source, now_us: u64) -> IdSet {
         let forgotten_to = self.history_dropped_up_to.get(source).copied().unwrap_or(0);
-        IdSet::span(0, last_id(source, now_us)).without(&IdSet::span(0, forgotten_to))
+        IdSet::span(TradeId::ZERO, TradeId(last_id(source, now_us)))
+            .without(&IdSet::span(TradeId::ZERO, TradeId(forgotten_to)))
     }
 }
 
@@ -76,7 +78,7 @@ pub(crate) fn trade(source: &Source, id: u64) -> Trade {
     let noise = (id ^ period_us).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;
     Trade {
         source: source.clone(),
-        id,
+        id: TradeId(id),
         price: 1_000 + (noise % 17).cast_signed(),
         qty: 1 + (noise % 1_000).cast_signed(),
         price_scale: PRICE_SCALE,
@@ -89,7 +91,7 @@ pub(crate) fn trade(source: &Source, id: u64) -> Trade {
 }
 
 pub(crate) fn trades(source: &Source, ids: &IdSet) -> Vec<Trade> {
-    ids.ranges().flat_map(|ids| ids.first..=ids.last).map(|id| trade(source, id)).collect()
+    ids.ranges().flat_map(|ids| ids.each()).map(|id| trade(source, id.0)).collect()
 }
 
 /// Returns the id of the last trade at or before `at_us`, or 0.
@@ -101,7 +103,8 @@ pub(crate) fn last_id(source: &Source, at_us: u64) -> u64 {
 
 /// Returns the ids of the trades within `times_us`, including future ones.
 pub(crate) fn ids_within(source: &Source, times_us: Range<u64>) -> IdSet {
-    let before = |at_us: u64| IdSet::span(0, last_id(source, at_us.saturating_sub(1)));
+    let before =
+        |at_us: u64| IdSet::span(TradeId::ZERO, TradeId(last_id(source, at_us.saturating_sub(1))));
     before(times_us.end).without(&before(times_us.start))
 }
 

@@ -15,6 +15,7 @@ use cryptorun_archive::delta::version::{DataFile, Version};
 use cryptorun_archive::tables::{candles, trades};
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::disk::Disk;
 use cryptorun_platform::segments::LogOffset;
 use cryptorun_worker::ingest::feed::FeedEvent;
@@ -48,7 +49,7 @@ pub(crate) struct Tables {
 
 /// The verified content of one table file.
 enum FileRows {
-    Trades(Vec<(Source, u64)>),
+    Trades(Vec<(Source, TradeId)>),
     Candles(Vec<candles::TableCandle>),
 }
 
@@ -75,7 +76,7 @@ impl Reader {
                 read.map_err(|error| format!("cannot read the event log: {error}"))?;
             for event in events {
                 let FeedEvent::Trade(trade, _) = event else { continue };
-                if trade != market::trade(&trade.source, trade.id) {
+                if trade != market::trade(&trade.source, trade.id.0) {
                     return Err(format!(
                         "the event log has {trade:?}, which the venue never issued"
                     ));
@@ -265,7 +266,7 @@ impl CandleAggregates {
 
 fn verified_trades(file: Bytes, hash: Hash) -> Result<FileRows, Violation> {
     let verify = |row: trades::TableTrade| {
-        let issued = market::trade(&source_of(&row.symbol), row.id);
+        let issued = market::trade(&source_of(&row.symbol), row.id.0);
         let is_same = row.at_us == issued.at_us
             && row.price == table_units(issued.price.into(), PRICE_SCALE)
             && row.quantity == table_units(issued.qty.into(), QTY_SCALE)

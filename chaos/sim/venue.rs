@@ -9,6 +9,7 @@ use crate::world::World;
 use async_trait::async_trait;
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::clock::{BootTime, Clock};
 use cryptorun_platform::dial::UrlError;
 use cryptorun_worker::ingest::feed::{
@@ -106,7 +107,8 @@ impl TradeHistory for SimVenue {
         // Imitate a venue that lists its history by time: it returns no trade from before the start of the requested
         // time range.
         trades.retain(|trade| trade.at_us >= *times_us.start());
-        let covered_ids = IdSet::span(ids.first, ids.last.min(listed.last().unwrap_or(0)));
+        let covered_ids =
+            IdSet::span(ids.first, ids.last.min(listed.last().unwrap_or(TradeId::ZERO)));
         Ok(ListedTrades { trades, covered_ids, skipped_ids: IdSet::new() })
     }
 }

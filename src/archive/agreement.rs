@@ -15,6 +15,7 @@ use crate::tables::candles::TableCandle;
 use crate::tables::trades::TradeValues;
 use crate::tables::trades::synthetic_ids::is_synthetic_id;
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 use std::ops::Range;
 
 /// The relative differences that programs cause by keeping numbers in single precision, or with few digits.
@@ -31,7 +32,7 @@ pub struct FileSeries {
     price_unit: f64,
     volume_unit: f64,
     /// The lowest trade id, or `None` for a file of candles.
-    first_id: Option<u64>,
+    first_id: Option<TradeId>,
 }
 
 /// An interval whose trades are known. It has no candle if it had none.

@@ -11,6 +11,7 @@ use crate::tables::trades::{TableTrade, Taker, TradeValues};
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::DataVerdict;
 use cryptorun_core::types::symbol::Symbol;
+use cryptorun_core::types::trade_id::TradeId;
 use std::borrow::Cow;
 use std::ops::Range;
 
@@ -103,8 +104,8 @@ pub fn keep_latest_revisions(candles: &mut Vec<TableCandle>) {
 pub struct MinuteSum {
     candle: TableCandle,
     /// The id and time of the opening trade; `last` has those of the closing trade.
-    first: (u64, Micros),
-    last: (u64, Micros),
+    first: (TradeId, Micros),
+    last: (TradeId, Micros),
     /// The part of the quote volume below 10^-18, in units of 10^-36.
     quote_volume_remainder: i128,
 }
@@ -140,7 +141,7 @@ impl MinuteSum {
     pub fn add(&mut self, trade: TradeValues) {
         // Trades are ordered by id. Times are compared only if one trade has a venue id and the other a synthetic id,
         // which is derived from its time.
-        let precedes = |a: (u64, Micros), b: (u64, Micros)| {
+        let precedes = |a: (TradeId, Micros), b: (TradeId, Micros)| {
             if is_synthetic_id(a.0) == is_synthetic_id(b.0) { a.0 < b.0 } else { a.1 < b.1 }
         };
         let (candle, place) = (&mut self.candle, (trade.id, trade.at_us));
@@ -179,13 +180,13 @@ impl MinuteSum {
     }
 
     /// Returns the ids of the opening and the closing trade, or `None` if either is synthetic.
-    pub fn id_range(&self) -> Option<(u64, u64)> {
+    pub fn id_range(&self) -> Option<(TradeId, TradeId)> {
         Some((self.first.0, self.last.0)).filter(|(first, last)| !is_synthetic_id(*first.max(last)))
     }
 
     /// Returns the finished candle. The candle is marked complete if its trade ids are consecutive and `is_stored` is
     /// true for the ids just before and just after them.
-    pub fn finish(self, is_stored: impl Fn(u64) -> bool) -> TableCandle {
+    pub fn finish(self, is_stored: impl Fn(TradeId) -> bool) -> TableCandle {
         let (first, last) = (self.first.0, self.last.0);
         let complete = !is_synthetic_id(first.max(last))
             && Some(last - first + 1) == self.candle.trades

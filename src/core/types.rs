@@ -1,5 +1,8 @@
 //! Basic value types without business logic: time, tokens, names, hashes and measurements.
 
+#[macro_use]
+mod unit;
+
 pub mod amount;
 pub mod chain;
 pub mod clock_offset;
@@ -19,3 +22,4 @@ pub mod symbol;
 pub mod text;
 pub mod time;
 pub mod token;
+pub mod trade_id;

@@ -1,6 +1,7 @@
 //! The output of ingestion: events for consumers, and the feed's state for reports and metrics.
 
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -67,7 +68,7 @@ pub enum Fact {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Latest {
     /// The id of the pair's latest trade; `None` if the venue lists no trade.
-    pub last_id: Option<u64>,
+    pub last_id: Option<TradeId>,
     pub to_us: Micros,
     /// The venue does not trade the pair.
     pub is_halted: bool,

@@ -4,6 +4,7 @@ use super::decimal::{DecimalError, SCALE_MAX, count_decimals, parse_fixed, parse
 use super::model::{BookLevel, Instrument, Side, Source, Symbol, Trade, VenueId};
 use super::venue::{Channel, DecodeError};
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -123,7 +124,7 @@ impl FieldParser<'_> {
             return Err(self.malformed_field_error(if price <= 0 { "price" } else { "qty" }));
         }
         let source = Source { venue, symbol: self.instrument.symbol.clone() };
-        Ok(Trade { source, id, price, qty, price_scale, qty_scale, taker, at_us })
+        Ok(Trade { source, id: TradeId(id), price, qty, price_scale, qty_scale, taker, at_us })
     }
 }
 

@@ -11,6 +11,7 @@ use super::rest::{Priority, RestClient, RestError};
 use super::tickers::{VenueMarket, read_market};
 use super::venue::{DecodeError, Paging, TradeCursor, TradePage, VenueAdapter};
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -52,7 +53,7 @@ pub enum HistoryError {
     #[error("{0} is not listed beyond that time yet")]
     NotListedYet(Source),
     #[error("trade {0} of {1} was not found in {SEARCH_STEPS_MAX} requests")]
-    TradeNotFound(u64, Source),
+    TradeNotFound(TradeId, Source),
     #[error("the venue's history of {0} has unreadable rows there")]
     UnreadableRows(Source),
     #[error("{0} has more than {PAGES_MAX} pages of trades there")]
@@ -107,8 +108,8 @@ impl ListedTrades {
             (Paging::Backwards(_), Some((first, last))) if page.next.is_some() => {
                 IdSet::span(first.saturating_sub(page.unreadable_rows as u64), last)
             }
-            (_, Some((_, last))) => IdSet::span(0, last),
-            (_, None) if page.extends_beyond(ids, paging) => IdSet::span(0, ids.last),
+            (_, Some((_, last))) => IdSet::span(TradeId::ZERO, last),
+            (_, None) if page.extends_beyond(ids, paging) => IdSet::span(TradeId::ZERO, ids.last),
             (_, None) => IdSet::new(),
         };
         let covered_ids = IdSet::span(ids.first, ids.last).within(&listed);
@@ -310,7 +311,7 @@ impl VenueHistory {
     async fn search_page_by_id(
         &self,
         source: &Source,
-        wanted: u64,
+        wanted: TradeId,
         times_us: &RangeInclusive<Micros>,
         priority: Priority,
     ) -> Result<TradePage, HistoryError> {

@@ -3,9 +3,10 @@
 use crate::model::Source;
 use crate::range_set::{RangeSet, Span};
 use cryptorun_core::types::market_time::Minute;
+use cryptorun_core::types::trade_id::TradeId;
 use std::collections::BTreeMap;
 
-pub type IdSet = RangeSet<u64>;
+pub type IdSet = RangeSet<TradeId>;
 pub type SourceIds = BTreeMap<Source, IdSet>;
 pub type MinuteSet = RangeSet<Minute>;
 pub type MinuteSpan = Span<Minute>;

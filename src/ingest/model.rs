@@ -4,6 +4,7 @@
 //! operations. Times are the venue's own, in microseconds; the receive time is never used instead.
 
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 use std::fmt;
 use std::str::FromStr;
 
@@ -137,7 +138,7 @@ pub struct Trade {
     pub source: Source,
     /// The venue's trade id, plus an offset that grows each time the venue restarts its numbering; see
     /// [`crate::series`].
-    pub id: u64,
+    pub id: TradeId,
     pub price: i64,
     pub qty: i64,
     pub price_scale: u8,
@@ -187,4 +188,4 @@ pub struct Quote {
     pub at_us: Micros,
 }
 
-pub type IdRange = crate::range_set::Span<u64>;
+pub type IdRange = crate::range_set::Span<TradeId>;

@@ -10,6 +10,7 @@
 //! 2. Every id between the first and the highest is accepted, missing, or no longer awaited.
 
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 use std::collections::BTreeMap;
 
 use super::ids::IdSet;
@@ -36,7 +37,7 @@ pub struct TradeSequence {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TradeIdAndTime {
-    pub id: u64,
+    pub id: TradeId,
     pub at_us: Micros,
 }
 
@@ -83,7 +84,7 @@ impl ResumePoint {
 
     /// Returns the ids that a feed still expects: those of its gaps, and all after its last trade.
     pub fn unseen(&self) -> IdSet {
-        let later = IdRange { first: self.last.id.saturating_add(1), last: u64::MAX - 1 };
+        let later = IdRange { first: self.last.id.saturating_add(1), last: TradeId::MAX };
         self.missing.iter().map(|it| it.ids).chain([later]).collect()
     }
 
@@ -159,7 +160,7 @@ impl TradeSequence {
 
     /// Returns whether a stored id is from after a restart of the venue's numbering that this sequence has not reached
     /// yet.
-    pub fn is_in_later_series(&self, id: u64) -> bool {
+    pub fn is_in_later_series(&self, id: TradeId) -> bool {
         self.last
             .or(self.series_first_trade)
             .is_some_and(|last| series::offset(id) > series::offset(last.id))
@@ -196,7 +197,7 @@ impl TradeSequence {
     }
 
     /// Returns whether an id is at most the highest id seen and is not missing.
-    pub fn has_seen(&self, id: u64) -> bool {
+    pub fn has_seen(&self, id: TradeId) -> bool {
         self.last.is_some_and(|last| id <= last.id) && !self.missing.contains(id)
     }
 
@@ -221,7 +222,7 @@ mod tests {
 
     #[test]
     fn resume_point_keeps_only_the_rest_of_a_gap() {
-        let gap = IdRange { first: 10, last: 99 };
+        let gap = IdRange { first: TradeId(10), last: TradeId(99) };
         let missing = vec![MissingIds { ids: gap, since_us: Micros::ZERO }];
         let mut resume = ResumePoint { last: trade(100).id_and_time(), missing };
         // One page forwards, and two backwards.
@@ -229,8 +230,11 @@ mod tests {
             .chain(80..100)
             .chain(60..80)
             .for_each(|id| resume.add_trade(trade(id).id_and_time()));
-        let rest = MissingIds { ids: IdRange { first: 30, last: 59 }, since_us: trade(29).at_us };
-        assert_eq!((resume.last.id, &resume.missing[..]), (100, &[rest][..]));
+        let rest = MissingIds {
+            ids: IdRange { first: TradeId(30), last: TradeId(59) },
+            since_us: trade(29).at_us,
+        };
+        assert_eq!((resume.last.id.0, &resume.missing[..]), (100, &[rest][..]));
         resume.remove_gap(gap);
         assert_eq!(resume.missing, []);
     }
@@ -241,7 +245,7 @@ mod tests {
         assert_eq!(sequence.observe(&trade(10)), SequenceVerdict::Next);
         assert_eq!(sequence.observe(&trade(11)), SequenceVerdict::Next);
         let since_us = trade(11).at_us;
-        let missing = IdRange { first: 12, last: 14 };
+        let missing = IdRange { first: TradeId(12), last: TradeId(14) };
         assert_eq!(sequence.observe(&trade(15)), SequenceVerdict::AfterGap { missing, since_us });
         assert_eq!(sequence.observe(&trade(13)), SequenceVerdict::FillsGap);
         assert_eq!(sequence.observe(&trade(13)), SequenceVerdict::Duplicate);
@@ -254,12 +258,15 @@ mod tests {
     #[test]
     fn resume_detects_trades_missed_during_downtime() {
         let mut sequence = TradeSequence::resume(Some(&ResumePoint {
-            last: TradeIdAndTime { id: 100, at_us: Micros(7) },
-            missing: vec![MissingIds { ids: IdRange { first: 90, last: 91 }, since_us: Micros(5) }],
+            last: TradeIdAndTime { id: TradeId(100), at_us: Micros(7) },
+            missing: vec![MissingIds {
+                ids: IdRange { first: TradeId(90), last: TradeId(91) },
+                since_us: Micros(5),
+            }],
         }));
         assert_eq!(sequence.observe(&trade(91)), SequenceVerdict::FillsGap);
         assert_eq!(sequence.observe(&trade(92)), SequenceVerdict::Duplicate);
-        let missing = IdRange { first: 101, last: 149 };
+        let missing = IdRange { first: TradeId(101), last: TradeId(149) };
         assert_eq!(
             sequence.observe(&trade(150)),
             SequenceVerdict::AfterGap { missing, since_us: Micros(7) }
@@ -285,7 +292,7 @@ mod tests {
             prop_assert_eq!(&passed, &sent);
             let (Some(&first), Some(&last)) = (sent.first(), sent.last()) else { return Ok(()) };
             let dropped: Vec<u64> = (first..=last).filter(|id| !sent.contains(id)).collect();
-            let missing: Vec<u64> = sequence.missing().ranges().flat_map(|r| r.first..=r.last).collect();
+            let missing: Vec<u64> = sequence.missing().ranges().flat_map(|r| r.first.0..=r.last.0).collect();
             prop_assert_eq!(missing, dropped);
         }
     }

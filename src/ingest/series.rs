@@ -7,6 +7,7 @@
 use crate::model::Trade;
 use crate::sequence::TradeIdAndTime;
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 
 /// The number of stored ids reserved for each series, that is, for each restart of a venue's trade numbering. It
 /// exceeds any venue's ids. Nine series stay below 2^53, above which most JSON readers lose digits.
@@ -18,13 +19,13 @@ const TIME_JITTER_US: Micros = Micros::SECOND;
 const NEIGHBOUR_IDS: u64 = 100_000;
 
 /// Returns the amount that was added to the venue's trade id to form the stored id `id`.
-pub fn offset(id: u64) -> u64 {
+pub fn offset(id: TradeId) -> u64 {
     id - venue_id(id)
 }
 
 /// Converts a stored id to the venue's id.
-pub fn venue_id(id: u64) -> u64 {
-    id % SERIES_SPAN
+pub fn venue_id(id: TradeId) -> TradeId {
+    TradeId(id.0 % SERIES_SPAN)
 }
 
 /// Returns whether the trade with the lower id is so much later than the other trade that the venue must have restarted
@@ -37,9 +38,9 @@ pub fn is_out_of_order(a: TradeIdAndTime, b: TradeIdAndTime) -> bool {
 }
 
 /// Converts a trade's id from the venue's id to a stored id, by adding the same offset that the stored id `known` has.
-pub fn in_series_of(known: u64, trade: Trade) -> Trade {
+pub fn in_series_of(known: TradeId, trade: Trade) -> Trade {
     match offset(trade.id) {
-        0 => Trade { id: offset(known).saturating_add(trade.id), ..trade },
+        0 => Trade { id: trade.id.saturating_add(offset(known)), ..trade },
         _ => trade,
     }
 }
@@ -51,9 +52,9 @@ mod tests {
     #[test]
     fn only_neighbouring_ids_may_step_back_in_time() {
         let mark = |id, at_ms: u64| TradeIdAndTime { id, at_us: Micros(at_ms * 1000) };
-        assert!(!is_out_of_order(mark(7, 5_000), mark(8, 9_000)));
-        assert!(!is_out_of_order(mark(7, 5_900), mark(8, 5_000)));
-        assert!(is_out_of_order(mark(8, 5_000), mark(7, 6_001)));
-        assert!(is_out_of_order(mark(1, 5_001), mark(9_000_000, 5_000)));
+        assert!(!is_out_of_order(mark(TradeId(7), 5_000), mark(TradeId(8), 9_000)));
+        assert!(!is_out_of_order(mark(TradeId(7), 5_900), mark(TradeId(8), 5_000)));
+        assert!(is_out_of_order(mark(TradeId(8), 5_000), mark(TradeId(7), 6_001)));
+        assert!(is_out_of_order(mark(TradeId(1), 5_001), mark(TradeId(9_000_000), 5_000)));
     }
 }

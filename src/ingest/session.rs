@@ -297,7 +297,7 @@ impl VenueSession {
                 tracing::info!(%source, %ids, "the venue did not issue these ids");
             }
             FeedEvent::Evidence { source, fact: Fact::SeriesBegan(first) } => {
-                tracing::warn!(%source, first = first.id, "the venue restarted its ids; a new series begins");
+                tracing::warn!(%source, first = first.id.0, "the venue restarted its ids; a new series begins");
             }
             FeedEvent::Trade(..)
             | FeedEvent::GapLost { .. }

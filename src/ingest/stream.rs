@@ -23,6 +23,7 @@ use crate::sequence::{ResumePoint, SequenceVerdict, SeriesAssignment, TradeSeque
 use crate::venue::{Capabilities, Channel};
 use confirmation::Confirmation;
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::clock::BootTime;
 use gaps::OpenGap;
 use renumbering::Renumbering;
@@ -55,9 +56,9 @@ pub struct Stream {
     confirmation_order: u64,
     tally: Tally,
     /// The id of the last trade that the current subscription delivered.
-    last_streamed_id: Option<u64>,
+    last_streamed_id: Option<TradeId>,
     /// The id of the pair's last trade before the venue most recently halted trading in the pair.
-    last_id_before_halt: Option<u64>,
+    last_id_before_halt: Option<TradeId>,
     suspected_renumbering: Option<Renumbering>,
     gaps: Vec<OpenGap>,
     book: VerifiedBook,

@@ -6,6 +6,7 @@ pub use lone_repair::{LoneRepair, with_repair};
 
 use crate::model::{Instrument, PairStatus, Side, Source, Symbol, Trade, VenueId};
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 
 pub fn symbol(text: &str) -> Symbol {
     text.parse().expect("a symbol")
@@ -19,7 +20,7 @@ pub fn source() -> Source {
 pub fn trade(id: u64) -> Trade {
     Trade {
         source: source(),
-        id,
+        id: TradeId(id),
         price: 1_000_000 + (id as i64 * 37) % 101,
         qty: 1 + (id as i64 * 13) % 17,
         price_scale: 1,

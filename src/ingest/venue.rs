@@ -14,6 +14,7 @@ pub mod okx;
 pub mod spec;
 
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 use std::fmt;
 use std::time::Duration;
 
@@ -183,7 +184,7 @@ impl Paging {
 
     /// Returns the cursor for requesting the page that ends with the venue's trade id `last`. For a venue that pages by
     /// time, the page begins at `since_us` instead.
-    pub fn cursor_up_to(self, last: u64, since_us: Micros) -> TradeCursor {
+    pub fn cursor_up_to(self, last: TradeId, since_us: Micros) -> TradeCursor {
         let page = match self {
             Self::ByTime => 1,
             Self::Forwards(page) | Self::Backwards(page) => page,
@@ -302,7 +303,7 @@ pub struct UpdateRange {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TradeCursor {
     pub at_us: Micros,
-    pub id: Option<u64>,
+    pub id: Option<TradeId>,
 }
 
 /// One page of a REST listing.

@@ -26,6 +26,7 @@ use crate::ingest::model::Source;
 use crate::storage::event_log::EventLogError;
 use crate::storage::fenced_log::store::StoreError;
 use cryptorun_archive::file::FileError;
+use cryptorun_core::types::trade_id::TradeId;
 
 #[derive(Debug, thiserror::Error)]
 pub enum QueryError {
@@ -38,7 +39,7 @@ pub enum QueryError {
     #[error("{}; read from another region", cryptorun_platform::tls::error_chain(.0))]
     EventLog(#[from] EventLogError),
     #[error("cannot find trade {id} of {of} in the event log; read from another region")]
-    MissingTrade { of: Source, id: u64 },
+    MissingTrade { of: Source, id: TradeId },
     #[error("the tables can be read as of {0} at the earliest")]
     Expired(cryptorun_core::types::time::WallTime),
     #[error(

@@ -46,6 +46,7 @@ use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::time::{LogTime, Profile, Timing, WallTime};
 use cryptorun_core::types::token::Token;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_core::wire::{Accepted, OfferRosterRequest, OpenSessionRequest};
 use cryptorun_platform::Platform;
 use cryptorun_platform::clock::{BootTime, Clock};
@@ -465,9 +466,9 @@ impl TestWorkersState {
 
     pub fn issue_trade(&mut self, source: Source, at_us: Micros) -> Trade {
         let last = self.venue_trades.iter().rfind(|it| it.source == source);
-        let id = last.map_or(101, |last| last.id + 1);
+        let id = last.map_or(TradeId(101), |last| last.id + 1);
         let id = self.skipped_ids.range_containing(id).map_or(id, |skipped| skipped.last + 1);
-        let price = self.price.unwrap_or(10_000) + (id % 17).cast_signed();
+        let price = self.price.unwrap_or(10_000) + (id.0 % 17).cast_signed();
         let (price_scale, qty_scale, taker) = (1, 2, Side::Buy);
         let trade = Trade { source, id, at_us, price, qty: 5, price_scale, qty_scale, taker };
         self.venue_trades.push(trade.clone());

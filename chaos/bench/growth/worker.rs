@@ -14,6 +14,7 @@ use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Stamp;
 use cryptorun_core::types::token::Token;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::Platform;
 use cryptorun_platform::clock::{Clock, SystemClock};
 use cryptorun_platform::segments::{Owner, WriterMode};
@@ -256,8 +257,8 @@ pub fn candle(number: usize, minute: u64) -> Option<Candle> {
         quote_volume: 1_000_000_000 * i128::from(price),
         taker_buy_volume: Some(400_000_000),
         trades: 10,
-        first_trade_id: minute * 10,
-        last_trade_id: minute * 10 + 9,
+        first_trade_id: TradeId(minute * 10),
+        last_trade_id: TradeId(minute * 10 + 9),
         holes: Vec::new(),
         complete: true,
         state: CandleState::Closed,

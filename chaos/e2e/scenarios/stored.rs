@@ -155,7 +155,7 @@ async fn read_table(world: &World, site: &Site) -> Result<Trades> {
         let [price, quantity] =
             [trade.price, trade.quantity].map(|it| it.unsigned_abs() / TABLE_UNIT_DIVISOR);
         let source = (trade.venue.into_owned(), trade.symbol.to_string());
-        all.entry(source).or_default().push((trade.id, price, quantity));
+        all.entry(source).or_default().push((trade.id.0, price, quantity));
     }
     all.values_mut().for_each(|rows| rows.sort_unstable());
     Ok(all)

@@ -6,6 +6,7 @@ use crate::market::busiest_source;
 use crate::spawn::task_writer;
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::clock::ManualClock;
 use cryptorun_platform::disk::{CrashSurvival, SimDisk};
 use cryptorun_platform::segments::Owner;
@@ -64,7 +65,8 @@ async fn run(disk: &SimDisk, expected: &mut EventLogProgress) -> Result<(), Even
         let ids = expected.sent..expected.sent + more;
         let mut events: Vec<FeedEvent> = ids.clone().map(trade).collect();
         if round % 4 == 1 {
-            let gap = FeedGap::Trades(IdRange { first: ids.start, last: ids.start });
+            let gap =
+                FeedGap::Trades(IdRange { first: TradeId(ids.start), last: TradeId(ids.start) });
             events.push(FeedEvent::GapOpened { source: busiest_source(), gap });
             events
                 .push(FeedEvent::Watermark { source: busiest_source(), at_us: Micros(ids.start) });
@@ -107,7 +109,7 @@ async fn check(disk: &SimDisk, expected: &EventLogProgress) -> Result<u64, Recov
     }
     let resume = event_log.resume_points(VenueId::Kraken);
     let last = resume.values().next().map(|resume| resume.last.id + 1);
-    if expected.appended > 0 && last.is_none_or(|last| last < expected.appended) {
+    if expected.appended > 0 && last.is_none_or(|last| last < TradeId(expected.appended)) {
         let appended = expected.appended;
         return lost(format!("the feed goes on behind {last:?}, {appended} were appended"));
     }
@@ -135,7 +137,7 @@ fn trade_ids(logged: &[LoggedEvent]) -> Vec<u64> {
         FeedEvent::Trade(trade, _) => Some(trade.id),
         _ => None,
     };
-    logged.iter().filter_map(id).collect()
+    logged.iter().filter_map(id).map(u64::from).collect()
 }
 
 fn open(disk: &SimDisk) -> Result<EventLog, EventLogError> {
@@ -150,7 +152,7 @@ fn open(disk: &SimDisk) -> Result<EventLog, EventLogError> {
 fn trade(id: u64) -> FeedEvent {
     let trade = Trade {
         source: busiest_source(),
-        id,
+        id: TradeId(id),
         price: 1_000_000 + id.cast_signed(),
         qty: 1 + id.cast_signed(),
         price_scale: 1,

@@ -10,6 +10,7 @@ use cryptorun_core::types::position::Position;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Stamp, WallTime};
 use cryptorun_core::types::token::Token;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::Platform;
 use cryptorun_platform::clock::ManualClock;
 use cryptorun_platform::disk::{CrashSurvival, SimDisk};
@@ -229,8 +230,8 @@ fn row(minute: u64) -> Candle {
         quote_volume: 10_000,
         taker_buy_volume: None,
         trades: 3,
-        first_trade_id: minute * 10,
-        last_trade_id: minute * 10 + 2,
+        first_trade_id: TradeId(minute * 10),
+        last_trade_id: TradeId(minute * 10 + 2),
         holes: Vec::new(),
         complete: true,
         state: CandleState::Open,

@@ -14,6 +14,7 @@ use crate::reader::{Reader, Tables, TradeIdsBySource, trade_ids_in_minute};
 use crate::worker::WorkerHandle;
 use crate::world::World;
 use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_core::wire::{CoverageState, IdSpan, SourceCoverage};
 use cryptorun_worker::ingest::ids::IdSet;
 use cryptorun_worker::ingest::model::{IdRange, Source};
@@ -90,8 +91,8 @@ async fn find_missing_data(
             return Ok(Some(format!("no region has a trade of {source}")));
         };
         available.insert_all(&world.state().venue.listed_ids(&source, until_us));
-        let expected =
-            available.within(&IdSet::span(first, market::last_id(&source, until_us).max(first)));
+        let expected = available
+            .within(&IdSet::span(first, TradeId(market::last_id(&source, until_us).max(first.0))));
         for (end, sample) in &samples {
             if let Some(lack) = sample.describe_missing(&source, &expected, until_us) {
                 return Ok(Some(format!("{end}: {source}: {lack}")));
@@ -146,7 +147,7 @@ impl Sample {
 
     /// Describes the first row of the worker's coverage report that claims trades which a reader cannot find.
     fn find_overstated_coverage(&self) -> Option<(Tier, String)> {
-        let span = |ids: IdSpan| IdSet::span(ids.first, ids.last);
+        let span = |ids: IdSpan| IdSet::span(TradeId(ids.first), TradeId(ids.last));
         let overstates = |(source, row): &(Source, SourceCoverage)| {
             let mut claimed = span(row.expected?);
             if !matches!(row.state, CoverageState::Complete | CoverageState::Quiet) {
@@ -180,7 +181,7 @@ impl Sample {
                 return Some(format!("the {} tier lacks {absent:?}", scope.tier));
             }
         }
-        let first_us = market::trade(source, expected.first()?).at_us;
+        let first_us = market::trade(source, expected.first()?.0).at_us;
         for open_us in
             (first_us.0 / MINUTE_US..until_us / MINUTE_US).map(|minute| minute * MINUTE_US)
         {
@@ -201,8 +202,8 @@ impl Sample {
         let is_provable = |open_us: u64| {
             let ids = trade_ids_in_minute(source, open_us);
             let around = IdRange {
-                first: ids.first().unwrap_or(0).saturating_sub(1),
-                last: ids.last().unwrap_or(0) + 1,
+                first: ids.first().unwrap_or(TradeId::ZERO).saturating_sub(1),
+                last: ids.last().unwrap_or(TradeId::ZERO) + 1,
             };
             expected.contains_all(around)
         };

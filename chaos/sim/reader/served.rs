@@ -8,6 +8,7 @@ use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::interval::Interval;
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_worker::ingest::ids::IdSet;
 use cryptorun_worker::ingest::model::Source;
 use cryptorun_worker::query::candles::CandleReader;
@@ -85,7 +86,7 @@ impl Reader {
             self.world.state().venue.listed_ids(source, (proven_to.0 * 1000).saturating_sub(1));
         // Trades older than the first one that the worker received may still be arriving, which leaves holes. Therefore
         // only the last consecutive range of ids is checked.
-        listed.within(&IdSet::span(first, u64::MAX)).without(held)
+        listed.within(&IdSet::span(first, TradeId::MAX)).without(held)
     }
 
     /// Checks the values that are derived from one-minute candles and served as complete: candles of longer intervals,

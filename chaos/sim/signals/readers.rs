@@ -72,10 +72,11 @@ impl Readers {
                     self.candles_to_us.insert((id, source), to_us);
                 }
             }
-            let received = time_of(worker.acknowledged_trades()[&busiest].last());
+            let received = time_of(worker.acknowledged_trades()[&busiest].last().map(u64::from));
             self.trades_to_us = self.trades_to_us.max(received.unwrap_or(Micros::ZERO).0);
             if reads_tables && let Ok(tables) = Reader::new(world.clone(), worker).tables() {
-                let newest = time_of(tables.trades.get(&busiest).and_then(|ids| ids.last()));
+                let newest =
+                    time_of(tables.trades.get(&busiest).and_then(|ids| ids.last()).map(u64::from));
                 self.history_to_us.extend(newest.map(|at_us| (id, at_us.0)));
                 self.tables_read_at = world.now();
             }

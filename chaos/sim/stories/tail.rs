@@ -9,6 +9,7 @@ use crate::world::World;
 use bytes::Bytes;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::token::Token;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_worker::ingest::ids::IdSet;
 use cryptorun_worker::storage::fenced_log::record::decode_header;
 use std::path::Path;
@@ -96,8 +97,8 @@ pub(super) async fn check_all_trades_counted(
     let settled_us =
         market::now_us(world) - u64::try_from(MAX_COUNT_DELAY.as_micros()).unwrap_or(0);
     for source in market::sources() {
-        let first = logged.get(&source).and_then(IdSet::first).unwrap_or(1);
-        let from_us = market::trade(&source, first).at_us;
+        let first = logged.get(&source).and_then(IdSet::first).unwrap_or(TradeId(1));
+        let from_us = market::trade(&source, first.0).at_us;
         let wanted = market::ids_within(&source, from_us.0..settled_us - settled_us % MINUTE_US);
         let missing = wanted.without(&counted.get(&source).cloned().unwrap_or_default());
         if !missing.is_empty() {

@@ -9,6 +9,7 @@ use cryptorun_archive::delta::note::ImportNote;
 use cryptorun_archive::import::batch::{Group, format_import_id};
 use cryptorun_core::model::promotion::Kind;
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_worker::ingest::ids::IdSet;
 use cryptorun_worker::tiers::cold::import::{ImportBatch, ImportJob};
 use cryptorun_worker::tiers::cold::to_table_trade;
@@ -41,7 +42,7 @@ pub(super) async fn run(world: Arc<World>) -> Option<()> {
         };
         let batches = [0, 1]
             .map(|batch| (2 * number + batch) * BATCH_TRADES)
-            .map(|it| IdSet::span(it, it + BATCH_TRADES - 1));
+            .map(|it| IdSet::span(TradeId(it), TradeId(it + BATCH_TRADES - 1)));
         for ids in &batches {
             let batch = || {
                 let trades = market::trades(&source, ids).iter().map(to_table_trade).collect();

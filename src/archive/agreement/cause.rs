@@ -85,7 +85,7 @@ impl FileSeries {
 
     /// Finds trades before the one that the file numbers as the first of all.
     fn find_earlier_trades(&self, known: &[KnownInterval]) -> Option<Contradiction> {
-        let id = self.first_id.filter(|it| *it <= FIRST_ROW_NUMBER_MAX)?;
+        let id = self.first_id.filter(|it| it.0 <= FIRST_ROW_NUMBER_MAX)?;
         let first_us = self.parts.first()?.open_us;
         known.iter().any(|it| it.candle.is_some() && it.times.end <= first_us).then(|| {
             Contradiction {

@@ -8,7 +8,7 @@ const CENT: i128 = 10_i128.pow(16);
 /// Returns one trade for each minute of these hours.
 fn trades(hours: Range<u64>) -> Vec<TradeValues> {
     let trade = |n: u64| TradeValues {
-        id: 5_000_000 + n,
+        id: TradeId(5_000_000 + n),
         at_us: n * Micros::MINUTE + Micros(7),
         price: i128::from(20_000 + n / 3 + n * n % 97) * CENT + CENT / 100 * i128::from(n % 89),
         quantity: i128::from(100 + n * n % 1_013) * CENT,
@@ -110,7 +110,9 @@ fn each_mistake_in_a_file_of_candles_is_named() {
 #[test]
 fn missing_trades_contradict_only_consecutive_ids() {
     let with_outage = || trades(24..34).into_iter().chain(trades(38..48));
-    let numbered = |first: u64| with_outage().zip(first..).map(|(it, id)| TradeValues { id, ..it });
+    let numbered = |first: u64| {
+        with_outage().zip(first..).map(|(it, id)| TradeValues { id: TradeId(id), ..it })
+    };
     let without_ids = with_outage().map(|it| TradeValues { id: synthetic_id_at(it.at_us), ..it });
     assert_eq!(cause(&FileSeries::of_trades(with_outage())), None);
     assert_eq!(cause(&FileSeries::of_trades(without_ids.clone())), None);

@@ -18,7 +18,7 @@ impl ExportRow for TableTrade {
     const COLUMNS: &'static [Column<Self>] = &[
         ("venue", |it| Text(&it.venue)),
         ("symbol", |it| Text(it.symbol.as_str())),
-        ("id", |it| Integer(Some(it.id).filter(|id| !is_synthetic_id(*id)))),
+        ("id", |it| Integer(Some(it.id).filter(|id| !is_synthetic_id(*id)).map(u64::from))),
         ("time", |it| Time(it.at_us)),
         ("price", |it| Decimal(it.price)),
         ("quantity", |it| Decimal(it.quantity)),

@@ -241,6 +241,7 @@ mod tests {
     use crate::tables::trades::tests::trade;
     use crate::tables::trades::{self, TableTrade, TradeRun};
     use bytes::Bytes;
+    use cryptorun_core::types::trade_id::TradeId;
 
     #[test]
     fn exactly_the_selected_rows_are_read_from_any_row_group() {
@@ -249,7 +250,7 @@ mod tests {
         let of = |venue: &'static str, symbol: &str, ids: Range<u64>| {
             let first =
                 TableTrade { venue: venue.into(), symbol: symbol.parse().unwrap(), ..trade(0) };
-            ids.map(move |id| TableTrade { id, at_us: Micros(id), ..first.clone() })
+            ids.map(move |id| TableTrade { id: TradeId(id), at_us: Micros(id), ..first.clone() })
         };
         let all = of("kraken", "BTC/USD", 0..rows).chain(of("kraken", "ETH/USD", 0..100));
         let all: Vec<TableTrade> = all.chain(of("okx", "BTC/USD", 0..100)).collect();

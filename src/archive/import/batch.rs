@@ -15,6 +15,7 @@ use crate::tables::trades::synthetic_ids::{SEQUENCE_BITS, is_synthetic_id, synth
 use crate::tables::trades::{Taker, TradeColumns};
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::symbol::Symbol;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_core::wire::IdSpan;
 use std::collections::BTreeSet;
 
@@ -62,8 +63,9 @@ impl Group {
 
     /// Returns the group of trades that are sorted by id, or `None` if there are none.
     pub(super) fn of(venue: &VenueName, symbol: &Symbol, trades: TradeColumns) -> Option<Self> {
-        let span = IdSpan { first: *trades.ids.first()?, last: *trades.ids.last()? };
-        let synthetic_id_ranges = Vec::from_iter(is_synthetic_id(span.first).then_some(span));
+        let span = IdSpan { first: trades.ids.first()?.0, last: trades.ids.last()?.0 };
+        let synthetic_id_ranges =
+            Vec::from_iter(is_synthetic_id(TradeId(span.first)).then_some(span));
         Some(Self { venue: venue.clone(), symbol: symbol.clone(), synthetic_id_ranges, trades })
     }
 
@@ -77,11 +79,11 @@ impl Group {
         {
             return Err(Malformed("row"));
         }
-        let fits = |(&id, &at_us): (&u64, &Micros)| match covers.is_empty() {
+        let fits = |(&id, &at_us): (&TradeId, &Micros)| match covers.is_empty() {
             true => !is_synthetic_id(id),
             false => {
-                let at = covers.partition_point(|it| it.last < id);
-                covers.get(at).is_some_and(|it| it.first <= id) && id >= synthetic_id_at(at_us)
+                let at = covers.partition_point(|it| it.last < id.0);
+                covers.get(at).is_some_and(|it| it.first <= id.0) && id >= synthetic_id_at(at_us)
             }
         };
         if ids.iter().zip(times_us).all(fits) { Ok(()) } else { Err(Malformed("id")) }
@@ -107,7 +109,7 @@ pub fn encode(groups: &[Group]) -> Vec<u8> {
                 .flat_map(u64::to_le_bytes),
         );
         put_count(&mut out, trades.len());
-        pack(&mut out, &trades.ids, u128::from);
+        pack(&mut out, &trades.ids, |it| it.0.into());
         pack(&mut out, &trades.times_us, |it| it.0.into());
         pack(&mut out, &trades.prices, i128::cast_unsigned);
         pack(&mut out, &trades.quantities, i128::cast_unsigned);
@@ -194,7 +196,7 @@ impl<'a> BatchReader<'a> {
         for _ in 0..self.count(field, 16)? {
             let span = IdSpan { first: self.number(field)?, last: self.number(field)? };
             let follows = covers.last().is_none_or(|before| before.last < span.first);
-            if !is_synthetic_id(span.first) || span.last < span.first || !follows {
+            if !is_synthetic_id(TradeId(span.first)) || span.last < span.first || !follows {
                 return Err(Malformed(field));
             }
             covers.push(span);
@@ -204,7 +206,7 @@ impl<'a> BatchReader<'a> {
 
     fn trade_columns(&mut self, rows: usize) -> Result<TradeColumns, Malformed> {
         Ok(TradeColumns {
-            ids: unpack(self, rows, "id", |it| it.try_into().ok())?,
+            ids: unpack(self, rows, "id", |it| it.try_into().ok().map(TradeId))?,
             times_us: unpack(self, rows, "time", |it| it.try_into().ok().map(Micros))?,
             prices: unpack(self, rows, "price", |it| it.try_into().ok())?,
             quantities: unpack(self, rows, "quantity", |it| it.try_into().ok())?,

@@ -9,6 +9,7 @@ use crate::tables::trades::{TableTrade, TradeColumns, id_spans};
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_core::wire::IdSpan;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -39,7 +40,7 @@ pub enum CollectError {
     #[error(
         "two different trades of {source_name} have the id {id}; --without-ids identifies them by time"
     )]
-    SameId { source_name: String, id: u64 },
+    SameId { source_name: String, id: TradeId },
     #[error(
         "the ids of {source_name} have too many gaps to identify trades; --without-ids identifies them by time"
     )]
@@ -143,7 +144,7 @@ impl IdRuns {
                         || run.last_us + Micros::SECOND < it.first_us
                 };
                 if furthest.is_some_and(|it| it.ids.last >= run.ids.first && is_apart(&it)) {
-                    let (source_name, id) = (source.clone(), run.ids.first);
+                    let (source_name, id) = (source.clone(), TradeId(run.ids.first));
                     return Err(CollectError::SameId { source_name, id });
                 }
                 furthest = furthest.filter(|it| it.ids.last > run.ids.last).or(Some(*run));
@@ -289,7 +290,8 @@ fn sort_and_deduplicate(
     mut trades: TradeColumns,
     source: &str,
 ) -> Result<TradeColumns, CollectError> {
-    let repeated_id = |ids: &[u64]| ids.windows(2).find(|pair| pair[0] == pair[1]).map(|it| it[0]);
+    let repeated_id =
+        |ids: &[TradeId]| ids.windows(2).find(|pair| pair[0] == pair[1]).map(|it| it[0]);
     trades.sort_by_id();
     if repeated_id(&trades.ids).is_some() {
         trades.edit(Vec::dedup);
@@ -338,7 +340,7 @@ impl SourceBuffer {
                 ready
             }
         };
-        let mut next = 0;
+        let mut next = TradeId::ZERO;
         for (id, at_us) in ready.ids.iter_mut().zip(&ready.times_us) {
             *id = synthetic_id_at(*at_us).max(next);
             next = *id + 1;
@@ -362,7 +364,7 @@ mod tests {
     const START_US: Micros = Micros::secs(1700000000);
 
     fn at(at_us: Micros) -> TableTrade {
-        TableTrade { id: 0, at_us, quantity: i128::from(at_us.0), ..trade(0) }
+        TableTrade { id: TradeId::ZERO, at_us, quantity: i128::from(at_us.0), ..trade(0) }
     }
 
     fn collect_groups(has_ids: bool, trades: &[TableTrade]) -> Result<Vec<Group>, CollectError> {
@@ -390,7 +392,10 @@ mod tests {
         );
         let mut other = of(&[3, 1, 3]);
         other[2].price += 1;
-        assert!(matches!(collect_groups(true, &other), Err(CollectError::SameId { id: 3, .. })));
+        assert!(matches!(
+            collect_groups(true, &other),
+            Err(CollectError::SameId { id: TradeId(3), .. })
+        ));
         let sparse: Vec<u64> = (0..2 * ID_RUNS_MAX as u64).map(|id| id * 2).collect();
         assert!(matches!(collect_groups(true, &of(&sparse)), Err(CollectError::Sparse { .. })));
 
@@ -400,7 +405,7 @@ mod tests {
         assert_eq!(runs.check(), Ok(()), "the same file twice");
         day.trades.times_us.iter_mut().for_each(|at_us| *at_us += Micros::DAY);
         runs.add(&day);
-        assert!(matches!(runs.check(), Err(CollectError::SameId { id: 1, .. })));
+        assert!(matches!(runs.check(), Err(CollectError::SameId { id: TradeId(1), .. })));
     }
 
     #[test]

@@ -6,6 +6,7 @@
 use crate::tables::trades::synthetic_ids::{is_synthetic_id, synthetic_id_at};
 use crate::tables::trades::{Taker, TradeColumns, TradeValues};
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_core::wire::{IdSpan, ImportedRows};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,11 +25,11 @@ const REORDERED_ID_DISTANCE_MAX: u64 = 1_000;
 /// Describes the trades that the table already has for one source: which ids are stored, and from when the live feed
 /// supplies trades.
 pub struct TableIds<'a> {
-    pub is_stored: &'a dyn Fn(u64) -> bool,
+    pub is_stored: &'a dyn Fn(TradeId) -> bool,
     /// Returns whether the current import stored the id.
-    pub is_from_this_import: &'a dyn Fn(u64) -> bool,
+    pub is_from_this_import: &'a dyn Fn(TradeId) -> bool,
     /// The highest id of the table, if the current import stored it for a row without a venue id.
-    pub continues_after: Option<u64>,
+    pub continues_after: Option<TradeId>,
     /// From this time on, the live feed supplies the trades.
     pub live_from_us: Option<Micros>,
 }
@@ -100,10 +101,10 @@ struct StoredTrades {
     /// The trades with venue ids, sorted by id.
     with_venue_ids: Vec<TradeValues>,
     with_synthetic_ids: Vec<TradeValues>,
-    venue_ids_by_time: Vec<(Micros, u64)>,
+    venue_ids_by_time: Vec<(Micros, TradeId)>,
     /// The stored trades that no imported row has matched yet. The key is time, price and quantity; the value lists
     /// each trade's taker side and id.
-    unmatched: BTreeMap<(u64, i128, i128), Vec<(Taker, u64)>>,
+    unmatched: BTreeMap<(u64, i128, i128), Vec<(Taker, TradeId)>>,
 }
 
 /// Compares rows of one source, which either all have ids or all lack them.
@@ -119,14 +120,14 @@ pub fn compare(
         synthetic_id_at(recorded_gap_max_us(rows.times_us())) - synthetic_id_at(Micros::ZERO);
     let mut stored = StoredTrades::new(stored, &rows, has_ids);
     let matched: Vec<bool> = rows.iter().map(|row| stored.take_equal(&row)).collect();
-    let taken: BTreeSet<u64> = stored.with_synthetic_ids.iter().map(|it| it.id).collect();
+    let taken: BTreeSet<TradeId> = stored.with_synthetic_ids.iter().map(|it| it.id).collect();
     let foreign: Vec<&TradeValues> =
         stored.with_venue_ids.iter().filter(|it| !(table.is_from_this_import)(it.id)).collect();
     let counts = ImportedRows { source, ..ImportedRows::default() };
     let new = TradeColumns::with_capacity(rows.len());
     let mut compared = ImportComparison { new, ids: Vec::new(), counts, conflict: None };
     for (mut row, is_matched) in rows.iter().zip(matched) {
-        let last = compared.ids.last().map(|ids| ids.last);
+        let last = compared.ids.last().map(|ids| TradeId(ids.last));
         let verdict = match has_ids {
             true if last == Some(row.id) => {
                 RowClass::Conflicting(format!("id {} is in the batch twice", row.id))
@@ -151,21 +152,22 @@ pub fn compare(
             }
             RowClass::New => {
                 if !has_ids {
-                    row.id = synthetic_id_at(row.at_us).max(last.map_or(0, |last| last + 1));
+                    row.id =
+                        synthetic_id_at(row.at_us).max(last.map_or(TradeId::ZERO, |last| last + 1));
                     while taken.contains(&row.id) {
                         row.id += 1;
                     }
                 }
                 let continues = |ids: &&mut IdSpan| match has_ids {
-                    true => ids.last + 1 == row.id,
+                    true => row.id == ids.last + 1,
                     false => {
-                        row.id - ids.last < id_gap_max
-                            && taken.range(ids.last..row.id).next().is_none()
+                        row.id.0 - ids.last < id_gap_max
+                            && taken.range(TradeId(ids.last)..row.id).next().is_none()
                     }
                 };
                 match compared.ids.last_mut().filter(continues) {
-                    Some(ids) => ids.last = row.id,
-                    None => compared.ids.push(IdSpan { first: row.id, last: row.id }),
+                    Some(ids) => ids.last = row.id.0,
+                    None => compared.ids.push(IdSpan { first: row.id.0, last: row.id.0 }),
                 }
                 counts.new += 1;
                 compared.new.push(row);
@@ -175,9 +177,9 @@ pub fn compare(
     // Join the import's previous batch, so that the time between the two counts as recorded.
     if let Some((ids, previous)) = compared.ids.first_mut().zip(table.continues_after)
         && !has_ids
-        && (1..id_gap_max).contains(&ids.first.saturating_sub(previous))
+        && (1..id_gap_max).contains(&ids.first.saturating_sub(previous.0))
     {
-        ids.first = previous + 1;
+        ids.first = previous.0 + 1;
     }
     compared
 }
@@ -205,7 +207,7 @@ impl StoredTrades {
         }
         let with_synthetic_ids =
             stored.split_off(stored.partition_point(|it| !is_synthetic_id(it.id)));
-        let mut venue_ids_by_time: Vec<(Micros, u64)> =
+        let mut venue_ids_by_time: Vec<(Micros, TradeId)> =
             stored.iter().map(|it| (it.at_us, it.id)).collect();
         venue_ids_by_time.sort_unstable();
         Self {
@@ -318,11 +320,16 @@ mod tests {
     const START_US: Micros = Micros::secs(1690000000);
 
     fn trade_with_id(id: u64, ms: u64, quantity: i128) -> TradeValues {
-        TradeValues { id, at_us: START_US + Micros(ms * 1_000), quantity, ..trade(0).into() }
+        TradeValues {
+            id: TradeId(id),
+            at_us: START_US + Micros(ms * 1_000),
+            quantity,
+            ..trade(0).into()
+        }
     }
 
     fn trade_without_id(ms: u64, quantity: i128) -> TradeValues {
-        trade_with_id(synthetic_id_at(START_US + Micros(ms * 1_000)), ms, quantity)
+        trade_with_id(synthetic_id_at(START_US + Micros(ms * 1_000)).0, ms, quantity)
     }
 
     /// Returns the numbers of new, known, overlapping and conflicting rows.
@@ -340,7 +347,7 @@ mod tests {
         let ImportComparison { new, ids, counts, .. } =
             compare(String::new(), rows, nearby.finish(), &table);
         let holds = |id: u64| ids.iter().any(|it| (it.first..=it.last).contains(&id));
-        assert!(new.iter().all(|it| holds(it.id)) && !stored.iter().any(|it| holds(it.id)));
+        assert!(new.iter().all(|it| holds(it.id.0)) && !stored.iter().any(|it| holds(it.id.0)));
         [counts.new, counts.known, counts.overlapping, counts.conflicting]
     }
 
@@ -375,7 +382,9 @@ mod tests {
                     / (3_600 * Micros::SECOND)
             };
             let ids = compare(String::new(), rows, Vec::new(), &table).ids;
-            ids.iter().map(|it| (hour(it.first), hour(it.last))).collect::<Vec<_>>()
+            ids.iter()
+                .map(|it| (hour(TradeId(it.first)), hour(TradeId(it.last))))
+                .collect::<Vec<_>>()
         };
         let quiet: Vec<u64> = (2..100).chain(400..500).map(|n| n * 3).collect();
         assert_eq!(ranges(&quiet, None), [(6, 297), (1_200, 1_497)]);

@@ -5,6 +5,7 @@ use crate::tables::candles::TableCandle;
 use crate::tables::trades::TableTrade;
 use cryptorun_core::types::decimal::render;
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 use serde::Serialize;
 use std::fmt;
 
@@ -14,7 +15,7 @@ pub enum RowPreview {
     Trade {
         source: String,
         /// The trade id; `None` if it is derived from the time.
-        id: Option<u64>,
+        id: Option<TradeId>,
         time: String,
         price: String,
         quantity: String,

@@ -6,6 +6,7 @@ use super::numbers::{DecimalSign, ExactDecimal};
 use super::table::{DetectedFormat, ImportTable};
 use crate::tables::trades::synthetic_ids::is_synthetic_id;
 use crate::tables::trades::{TableTrade, Taker};
+use cryptorun_core::types::trade_id::TradeId;
 
 /// A trade with its line number, or its row number in a file without lines. The trade's id is 0 if the file has no ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -111,11 +112,11 @@ fn parse_trade(
         }
     };
     let id = match row.has_column(ColumnRole::Id) {
-        false => 0,
+        false => TradeId::ZERO,
         true => {
             let id = ExactDecimal::read(row.cell(ColumnRole::Id), DecimalSign::Point).ok();
             let id = id.and_then(ExactDecimal::as_integer).and_then(|id| u64::try_from(id).ok());
-            id.filter(|id| !is_synthetic_id(*id)).ok_or_else(|| {
+            id.map(TradeId).filter(|id| !is_synthetic_id(*id)).ok_or_else(|| {
                 let hint = "if the trades have no ids, pass --without-ids";
                 row.invalid_cell(ColumnRole::Id, "is not a trade id").hint(hint)
             })?

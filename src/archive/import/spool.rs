@@ -13,6 +13,7 @@ use crate::interval::Interval;
 use crate::tables::external;
 use crate::tables::trades::id_spans;
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::marker::PhantomData;
@@ -51,7 +52,7 @@ pub trait SpooledGroup: Sized {
 /// The times of a group, and its trade ids if the venue issued them.
 pub struct Extent {
     times_us: Range<Micros>,
-    ids: Option<RangeInclusive<u64>>,
+    ids: Option<RangeInclusive<TradeId>>,
 }
 
 impl Extent {

@@ -9,6 +9,7 @@ use super::files::{Body, list_import_files};
 use super::rows::{ImportReader, ImportRow};
 use super::*;
 use crate::tables::trades::{TableTrade, Taker};
+use cryptorun_core::types::trade_id::TradeId;
 use std::io::Write;
 use std::sync::atomic::AtomicU64;
 
@@ -28,7 +29,7 @@ fn read(text: &str, name: &str, options: &ImportOptions) -> Result<Vec<TableTrad
 
 fn trade(id: u64, at_us: Micros, price: i128, quantity: i128, taker: Taker) -> TableTrade {
     let (venue, symbol) = ("kraken".into(), "BTC/USD".parse().unwrap());
-    TableTrade { venue, symbol, id, at_us, price, quantity, taker }
+    TableTrade { venue, symbol, id: TradeId(id), at_us, price, quantity, taker }
 }
 
 #[test]

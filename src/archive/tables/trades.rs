@@ -17,6 +17,7 @@ use bytes::Bytes;
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::symbol::Symbol;
+use cryptorun_core::types::trade_id::TradeId;
 use parquet::arrow::ArrowWriter;
 use parquet::file::reader::ChunkReader;
 use std::borrow::Cow;
@@ -49,7 +50,7 @@ pub(crate) const LAYOUT: Layout = Layout {
 pub struct TableTrade {
     pub venue: Cow<'static, str>,
     pub symbol: Symbol,
-    pub id: u64,
+    pub id: TradeId,
     /// The time of the trade, in microseconds since 1970.
     pub at_us: Micros,
     /// The price in units of 10^-18. `quantity` has the same unit.
@@ -160,7 +161,7 @@ pub(crate) fn runs_of(rows: &RowBatch) -> Result<Vec<TradeRun>, FileError> {
     let (prices, quantities) = (rows.decimals("price")?, rows.decimals("quantity")?);
     let takers = rows.labels("taker", Taker::from_name)?;
     let source_of = |row: usize| (venues.keys[row], symbols.keys[row]);
-    let unsigned = |values: &[i64]| values.iter().map(|it| it.cast_unsigned()).collect();
+    let unsigned = |values: &[i64]| values.iter().map(|it| TradeId(it.cast_unsigned())).collect();
     let (mut runs, mut start) = (Vec::new(), 0);
     while start < rows.len() {
         let end = (start..rows.len()).find(|row| source_of(*row) != source_of(start));
@@ -206,7 +207,7 @@ fn to_batch(runs: &[TradeRun]) -> Result<RecordBatch, FileError> {
     let columns: [ArrayRef; _] = [
         venues.finish()?,
         symbols.finish()?,
-        Arc::new(Int64Array::from(signed(all.ids))),
+        Arc::new(Int64Array::from(signed(all.ids.into_iter().map(u64::from).collect()))),
         Arc::new(
             TimestampMicrosecondArray::from(signed(
                 all.times_us.into_iter().map(u64::from).collect(),
@@ -228,7 +229,7 @@ pub(crate) mod tests {
         TableTrade {
             venue: "kraken".into(),
             symbol: "BTC/USD".parse().unwrap(),
-            id,
+            id: TradeId(id),
             at_us: Micros(1_766_000_000_000_000 + id),
             price: 45_281_100_000_000_000_000_000 + i128::from(id),
             quantity: 5_100,

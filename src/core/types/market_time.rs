@@ -180,27 +180,6 @@ impl Minute {
     }
 }
 
-macro_rules! operators {
-    ($($operator:ident::$method:ident($left:ident: $Left:ty, $right:ident: $Right:ty) -> $Output:ty = $result:expr;)*) => {$(
-        impl $operator<$Right> for $Left {
-            type Output = $Output;
-            #[inline]
-            fn $method(self, $right: $Right) -> $Output {
-                let $left = self;
-                $result
-            }
-        }
-
-        impl $operator<$Right> for &$Left {
-            type Output = $Output;
-            #[inline]
-            fn $method(self, $right: $Right) -> $Output {
-                (*self).$method($right)
-            }
-        }
-    )*};
-}
-
 operators! {
     Add::add(a: Micros, b: Micros) -> Micros = Micros(a.0 + b.0);
     Sub::sub(a: Micros, b: Micros) -> Micros = Micros(a.0 - b.0);
@@ -223,35 +202,6 @@ impl SubAssign for Micros {
     fn sub_assign(&mut self, span: Self) {
         *self = *self - span;
     }
-}
-
-/// Both units print as their number, and convert to and from it.
-macro_rules! plain_number {
-    ($($Unit:ident),*) => {$(
-        impl fmt::Debug for $Unit {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                fmt::Debug::fmt(&self.0, f)
-            }
-        }
-
-        impl fmt::Display for $Unit {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                fmt::Display::fmt(&self.0, f)
-            }
-        }
-
-        impl From<u64> for $Unit {
-            fn from(number: u64) -> Self {
-                Self(number)
-            }
-        }
-
-        impl From<$Unit> for u64 {
-            fn from(unit: $Unit) -> Self {
-                unit.0
-            }
-        }
-    )*};
 }
 
 plain_number!(Micros, Minute);

@@ -12,6 +12,7 @@ use crate::tickers::decode_counts;
 use crate::venue::{BookMessage, DecodeError, TradePage, VenueAdapter, VenueEvent};
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::tls::error_chain;
 use hyper::StatusCode;
 use hyper::header::HeaderName;
@@ -45,7 +46,7 @@ pub(super) struct Observations {
 
 #[derive(Default)]
 pub(super) struct PairObservations {
-    pub streamed: BTreeMap<u64, Trade>,
+    pub streamed: BTreeMap<TradeId, Trade>,
     /// The lists of the latest trades, each with its time.
     pub lists: Vec<(Micros, TradePage)>,
     pub candles: Vec<CandleList>,
@@ -296,7 +297,7 @@ impl Observations {
 
 impl PairObservations {
     /// Returns the trades that the stream or any list had, by id.
-    pub fn known_trades(&self) -> BTreeMap<u64, &Trade> {
+    pub fn known_trades(&self) -> BTreeMap<TradeId, &Trade> {
         let listed = self.lists.iter().flat_map(|(_, page)| &page.trades);
         listed.chain(self.streamed.values()).map(|it| (it.id, it)).collect()
     }

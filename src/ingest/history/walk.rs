@@ -7,6 +7,7 @@ use crate::ids::IdSet;
 use crate::model::Trade;
 use crate::venue::{Paging, TradeCursor, TradePage};
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 use std::ops::Range;
 
 /// A search by time stops bisecting at this span, and pages forwards.
@@ -20,28 +21,30 @@ pub struct TradeWalk {
     position: Position,
 }
 
+const NO_IDS: Range<TradeId> = TradeId::ZERO..TradeId::ZERO;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Position {
     Start,
     /// Paging forwards from `cursor`. No id below `wanted` is needed.
     Forwards {
         cursor: TradeCursor,
-        wanted: u64,
+        wanted: TradeId,
     },
     /// Searching by time for the id `wanted`, which is after `early` and probably before `late_us`.
     SearchingId {
         early: TradeCursor,
         late_us: Micros,
-        wanted: u64,
+        wanted: TradeId,
     },
     /// Searching by id for the end of the time range: ids below `low` are before it, and ids from `high` are not.
     SearchingEnd {
-        low: u64,
-        high: u64,
+        low: TradeId,
+        high: TradeId,
     },
     /// Paging backwards through the ids below `below`.
     Backwards {
-        below: u64,
+        below: TradeId,
     },
     Done,
     /// The venue's list does not reach back to the start of the time range.
@@ -76,7 +79,7 @@ impl TradeWalk {
     /// Returns the page to request next, or `None` for the pair's latest trades.
     pub(super) fn cursor(&self, paging: Paging) -> Option<TradeCursor> {
         let at = |at_us| TradeCursor { at_us, id: None };
-        let below = |id: u64| paging.cursor_up_to(id.saturating_sub(1), Micros::ZERO);
+        let below = |id: TradeId| paging.cursor_up_to(id.saturating_sub(1), Micros::ZERO);
         match self.position {
             Position::Start if matches!(paging, Paging::Backwards(_)) => None,
             Position::Start | Position::Done | Position::Truncated => Some(at(self.times_us.start)),
@@ -120,19 +123,22 @@ impl TradeWalk {
         paging: Paging,
         page: &TradePage,
         stored: &IdSet,
-    ) -> Option<(Position, Range<u64>)> {
+    ) -> Option<(Position, Range<TradeId>)> {
         let from = self.cursor(paging)?;
         let (wanted, late_us) = match self.position {
             Position::SearchingId { early, wanted, .. }
                 if from != early && page.trades.first().is_none_or(|first| first.id > wanted) =>
             {
-                return Some((Position::SearchingId { early, late_us: from.at_us, wanted }, 0..0));
+                return Some((
+                    Position::SearchingId { early, late_us: from.at_us, wanted },
+                    NO_IDS,
+                ));
             }
             Position::SearchingId { wanted, late_us, .. } => (wanted, late_us),
             Position::Forwards { wanted, .. } => (wanted, self.times_us.end),
-            _ => (0, self.times_us.end),
+            _ => (TradeId::ZERO, self.times_us.end),
         };
-        let ids = wanted..u64::MAX;
+        let ids = wanted..TradeId::MAX;
         let last = page.trades.last().filter(|last| last.at_us < self.times_us.end);
         let Some((last, next)) = last.zip(page.next) else { return Some((Position::Done, ids)) };
         if next <= from {
@@ -159,40 +165,43 @@ impl TradeWalk {
         size: u64,
         page: &TradePage,
         stored: &IdSet,
-    ) -> (Position, Range<u64>) {
+    ) -> (Position, Range<TradeId>) {
         let until_us = self.times_us.end;
         let first = page.trades.first();
-        let search = |low: u64, high: u64| match high.saturating_sub(low) <= size {
+        let search = |low: TradeId, high: TradeId| match high.since(low) <= size {
             true => Position::Backwards { below: high },
             false => Position::SearchingEnd { low, high },
         };
         let below = match (self.position, first) {
-            (Position::Start, None) => return (Position::Done, 0..0),
+            (Position::Start, None) => return (Position::Done, NO_IDS),
             (Position::Start, Some(first)) if first.at_us >= until_us => {
-                return (search(0, first.id), 0..0);
+                return (search(TradeId::ZERO, first.id), NO_IDS);
             }
             (Position::SearchingEnd { low, high }, first) => {
                 let middle = low.midpoint(high);
                 match first {
                     Some(first) if first.at_us >= until_us => {
-                        return (search(low, first.id.min(middle)), 0..0);
+                        return (search(low, first.id.min(middle)), NO_IDS);
                     }
                     _ if page.trades.iter().all(|it| it.at_us < until_us) => {
-                        return (search(middle, high), 0..0);
+                        return (search(middle, high), NO_IDS);
                     }
-                    _ => u64::MAX,
+                    _ => TradeId::MAX,
                 }
             }
             (Position::Backwards { below }, _) => below,
-            _ => u64::MAX,
+            _ => TradeId::MAX,
         };
         let Some(first) = first.filter(|first| first.id < below) else {
-            return (if below > 1 { Position::Truncated } else { Position::Done }, 0..0);
+            return (if below > TradeId(1) { Position::Truncated } else { Position::Done }, NO_IDS);
         };
         self.left_us.end = first.at_us.min(self.left_us.end);
         let run = stored.range_containing(first.id.saturating_sub(1));
         let next = run.map_or(first.id, |run| run.first);
-        let is_done = first.at_us < self.times_us.start || next <= 1;
-        (if is_done { Position::Done } else { Position::Backwards { below: next } }, 0..below)
+        let is_done = first.at_us < self.times_us.start || next <= TradeId(1);
+        (
+            if is_done { Position::Done } else { Position::Backwards { below: next } },
+            TradeId::ZERO..below,
+        )
     }
 }

@@ -13,6 +13,7 @@ use crate::series::in_series_of;
 use crate::tickers::TradeCount;
 use crate::venue::{Channel, TradePage, VenueAdapter};
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::clock::BootTime;
 use std::cmp::Reverse;
@@ -57,7 +58,7 @@ pub(super) struct Confirmation {
     failures: u32,
     /// The highest id that the stream has delivered or that REST has listed. `None` until known; `Some(None)` if the
     /// pair has no trades.
-    highest_known_id: Option<Option<u64>>,
+    highest_known_id: Option<Option<TradeId>>,
     /// Whether REST has listed a trade that the stream lacked, and the stream has delivered nothing since.
     is_behind: bool,
     /// The number of resubscriptions since the stream last delivered a trade.
@@ -79,7 +80,7 @@ pub(super) struct Confirmation {
 #[derive(Debug, Clone, Copy)]
 struct UnwitnessedList {
     received_at: BootTime,
-    last_id: Option<u64>,
+    last_id: Option<TradeId>,
     /// The venue's time of the response, and the time that it proves if lists lag no more than was known then.
     at_us: Micros,
     to_us: Micros,
@@ -129,7 +130,7 @@ impl Confirmation {
         self.has_disproved_ticker |= self.proven_by_ticker.is_some_and(is_denied);
     }
 
-    pub(super) fn on_streamed_trade(&mut self, now: BootTime, id: u64) {
+    pub(super) fn on_streamed_trade(&mut self, now: BootTime, id: TradeId) {
         self.highest_known_id = self.highest_known_id.max(Some(Some(id)));
         (self.latest_trade_known_at, self.is_behind, self.resubscriptions) = (now, false, 0);
     }

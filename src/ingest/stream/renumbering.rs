@@ -13,6 +13,7 @@ use crate::rest::Priority;
 use crate::sequence::{SeriesAssignment, TradeIdAndTime};
 use crate::series::{self, SERIES_SPAN};
 use crate::venue::{TradePage, VenueAdapter};
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::clock::BootTime;
 
@@ -176,7 +177,7 @@ impl Stream {
     /// Continues after `first`, the first trade since the venue restarted its numbering. Earlier gaps are closed here,
     /// and left to the worker's background repair of stored data.
     pub(super) fn enter_series(&mut self, first: TradeIdAndTime, out: &mut Actions) {
-        self.sequence.remove_from_missing(IdRange { first: 0, last: first.id });
+        self.sequence.remove_from_missing(IdRange { first: TradeId::ZERO, last: first.id });
         self.close_filled_gaps(out);
         self.sequence.begin_series(first);
         self.tally = Tally::default();

@@ -8,6 +8,7 @@
 use crate::model::Trade;
 use crate::tickers::TradeCount;
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 use std::collections::VecDeque;
 
 /// Trades are remembered for this long after a newer one, and up to this number.
@@ -27,7 +28,7 @@ pub(crate) struct Tally {
 
 #[derive(Debug)]
 struct CountedTrade {
-    id: u64,
+    id: TradeId,
     at_us: Micros,
     price: i128,
     /// `None` if the trade has several fills, since the ticker shows only the last one.
@@ -94,7 +95,7 @@ impl Tally {
     }
 
     /// Returns the time of the oldest remembered trade above `id`.
-    pub fn first_time_after(&self, id: u64) -> Option<Micros> {
+    pub fn first_time_after(&self, id: TradeId) -> Option<Micros> {
         self.trades.iter().find(|it| it.id > id).map(|it| it.at_us)
     }
 

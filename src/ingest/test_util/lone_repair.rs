@@ -8,6 +8,7 @@ use crate::region_updates::{RegionUpdate, Update};
 use crate::repairer::{Repairer, VenueRequest};
 use crate::session::{EVENTS_MAX, Feed};
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::clock::BootTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use tokio::time::{Instant, timeout};
 pub struct LoneRepair {
     repairer: Repairer,
     missing: IdSet,
-    times_us: BTreeMap<u64, u64>,
+    times_us: BTreeMap<TradeId, Micros>,
 }
 
 impl LoneRepair {
@@ -33,7 +34,7 @@ impl LoneRepair {
             }
             FeedEvent::Trade(trade, _) => {
                 self.missing.remove(trade.id);
-                self.times_us.insert(trade.id, trade.at_us.0);
+                self.times_us.insert(trade.id, trade.at_us);
             }
             _ => {}
         }
@@ -42,9 +43,9 @@ impl LoneRepair {
     pub fn next_request(&mut self, now: BootTime) -> Option<VenueRequest> {
         self.repairer.set_missing(now, self.missing.clone(), &IdSet::new());
         self.repairer.next_request(now, |ids: IdRange| {
-            let before = self.times_us.range(..ids.first).next_back().map_or(0, |it| *it.1);
-            Micros(before)
-                ..=self.times_us.range(ids.last..).next().map_or(Micros::MAX, |it| Micros(*it.1))
+            let before =
+                self.times_us.range(..ids.first).next_back().map_or(Micros::ZERO, |it| *it.1);
+            before..=self.times_us.range(ids.last..).next().map_or(Micros::MAX, |it| *it.1)
         })
     }
 

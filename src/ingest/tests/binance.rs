@@ -10,6 +10,7 @@ use crate::test_util::{instrument, symbol};
 use crate::venue::binance::Binance;
 use crate::venue::{TradeCursor, VenueAdapter};
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -187,10 +188,10 @@ fn trades_are_listed_by_id_and_by_time() {
     venue.set_instrument(instrument("BTC/USDT", 8));
     let page = venue.decode_trades(&btc, responses[0]["body"].to_string().as_bytes());
     let page = page.expect("a page");
-    let ids: Vec<u64> = page.trades.iter().map(|trade| trade.id).collect();
+    let ids: Vec<u64> = page.trades.iter().map(|trade| trade.id.0).collect();
     assert_eq!(ids, (202_790_190..=202_791_189).collect::<Vec<_>>());
     let next = page.next.expect("a full page has a next cursor");
-    assert_eq!(next.id, Some(202_791_190));
+    assert_eq!(next.id, Some(TradeId(202_791_190)));
     let path = venue.trades_path(&btc, next).expect("a path");
     assert_eq!(path, "/api/v3/aggTrades?symbol=BTCUSDT&fromId=202791190&limit=1000");
     let by_time =

@@ -7,6 +7,7 @@ use crate::model::Symbol;
 use crate::test_util::symbol;
 use crate::venue::kraken::Kraken;
 use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::trade_id::TradeId;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
@@ -77,7 +78,7 @@ impl Market {
                     let before =
                         self.trades[pair].partition_point(|it| it * 1_000 < latest.to_us.0);
                     assert!(
-                        latest.last_id >= Some(before as u64),
+                        latest.last_id >= Some(TradeId(before as u64)),
                         "{source} {latest:?}, {:?}",
                         self.tickers
                     );

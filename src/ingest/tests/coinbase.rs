@@ -10,6 +10,7 @@ use crate::test_util::symbol;
 use crate::venue::coinbase::Coinbase;
 use crate::venue::{TradeCursor, VenueAdapter};
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -139,7 +140,7 @@ fn lost_frame_of_any_channel_ends_the_connection() {
     let FeedEvent::Trade(first, Via::Feed) = &connection.harness.events[0] else {
         panic!("a trade")
     };
-    assert_eq!((first.id, first.taker), (7, Side::Sell), "the buyer was the maker");
+    assert_eq!((first.id.0, first.taker), (7, Side::Sell), "the buyer was the maker");
     assert_eq!(connection.harness.symbol_report("BTC/USD").state, SymbolState::Live);
     assert_eq!(connection.harness.end_reason, None);
     connection.next_sequence += 1;
@@ -155,11 +156,17 @@ fn missing_trades_are_requested_by_id() {
         venue.set_instrument(pair);
     }
     let path = |id| venue.trades_path(&btc, TradeCursor { at_us: Micros(5), id });
-    assert_eq!(path(Some(50)).as_deref(), Some("/products/BTC-USD/trades?limit=1000&after=1050"));
+    assert_eq!(
+        path(Some(TradeId(50))).as_deref(),
+        Some("/products/BTC-USD/trades?limit=1000&after=1050")
+    );
     assert_eq!(path(None), None, "the venue cannot list trades by time");
     let body = br#"[{"time":"2021-04-17T16:44:01Z","trade_id":51,"price":"6225.32000000","size":"0.1","side":"sell"},
         {"time":"2021-04-17T16:44:00Z","trade_id":50,"price":"6225.32000000","size":"0.1","side":"buy"}]"#;
     let page = venue.decode_trades(&btc, body).expect("a page");
     let seen: Vec<_> = page.trades.iter().map(|trade| (trade.id, trade.taker)).collect();
-    assert_eq!((seen, page.next), (vec![(50, Side::Sell), (51, Side::Buy)], None));
+    assert_eq!(
+        (seen, page.next),
+        (vec![(TradeId(50), Side::Sell), (TradeId(51), Side::Buy)], None)
+    );
 }

@@ -12,6 +12,7 @@ use crate::venue::kraken::Kraken;
 use crate::venue::kraken::checksum::book_checksum;
 use crate::venue::okx::Okx;
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -46,7 +47,7 @@ fn trade_ids(harness: &IntakeHarness, name: &str) -> BTreeSet<u64> {
         FeedEvent::Trade(trade, _) if trade.source.symbol.as_str() == name => Some(trade.id),
         _ => None,
     };
-    harness.events.iter().filter_map(id).collect()
+    harness.events.iter().filter_map(id).map(u64::from).collect()
 }
 
 /// A mock of OKX's trade connection, which sends neither snapshots nor the venue's time.
@@ -369,7 +370,7 @@ fn bad_history_row_is_skipped_and_older_precision_is_read() {
     [1, 5, 9].into_iter().for_each(|id| KrakenVenue::trade(&mut harness, id));
     run(&mut harness, 2, |harness| venue.respond(harness));
     assert_eq!(trade_ids(&harness, "ODD/USD"), [1, 2, 4, 5, 6, 7, 8, 9].into(), "at once");
-    let is_exact = |event: &FeedEvent| matches!(event, FeedEvent::Trade(it, _) if (it.id, it.price, it.price_scale) == (2, 10_001, 2));
+    let is_exact = |event: &FeedEvent| matches!(event, FeedEvent::Trade(it, _) if (it.id, it.price, it.price_scale) == (TradeId(2), 10_001, 2));
     assert!(harness.events.iter().any(is_exact));
     assert_eq!(harness.symbol_report("ODD/USD").ids_missing, 1);
 }

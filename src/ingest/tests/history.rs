@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::clock::TokioClock;
 use cryptorun_platform::web::Web;
 use hyper::{Request, Response};
@@ -59,17 +60,17 @@ async fn ids_anywhere_in_a_long_span_are_found_in_few_requests() {
         history.trades_by_id(&source(), IdRange { first, last: first + 2 }, times).await
     };
     for first in [1, 1_001, 123_456, NEWEST_TRADE_ID - 2] {
-        let listed = find(first).await.unwrap();
+        let listed = find(TradeId(first)).await.unwrap();
         let ids: Vec<_> = listed.trades.iter().map(|trade| trade.id).collect();
         assert!(
-            ids.iter().copied().eq(first..=listed.covered_ids.last().unwrap()) && !ids.is_empty(),
+            ids.iter().copied().eq(first..=listed.covered_ids.last().unwrap().0) && !ids.is_empty(),
             "{ids:?}"
         );
         let requests = venue.requests.swap(0, Ordering::Relaxed);
         assert!(requests <= 16, "{requests} requests for trade {first}");
     }
     assert!(
-        find(NEWEST_TRADE_ID + 1).await.unwrap().covered_ids.is_empty(),
+        find(TradeId(NEWEST_TRADE_ID + 1)).await.unwrap().covered_ids.is_empty(),
         "an id that is not listed yet is not lost"
     );
 }

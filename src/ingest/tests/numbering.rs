@@ -13,6 +13,7 @@ use crate::stream::{ConfirmationTiming, LIST_LAG_US, Stream};
 use crate::test_util::{LoneRepair, instrument, source, trade};
 use crate::venue::{Channel, Paging, TradeCursor, TradePage, VenueAdapter};
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::clock::BootTime;
 use std::time::Duration;
 
@@ -160,11 +161,12 @@ impl Market {
                 1000,
             ),
             Paging::Forwards(_) => {
-                (listed.filter(|it| it.id >= number("fromId=")).take(1000).collect(), 1000)
+                (listed.filter(|it| it.id >= TradeId(number("fromId="))).take(1000).collect(), 1000)
             }
-            Paging::Backwards(_) => {
-                (listed.rev().filter(|it| it.id < number("after=")).take(100).collect(), 100)
-            }
+            Paging::Backwards(_) => (
+                listed.rev().filter(|it| it.id < TradeId(number("after="))).take(100).collect(),
+                100,
+            ),
         };
         let last = trades.last().filter(|_| trades.len() == full);
         let next = last.map(|it| TradeCursor { at_us: it.at_us, id: None });
@@ -194,7 +196,9 @@ impl Market {
         let (stored, venue) = (self.emitted_trades(), self.venue.capabilities().venue);
         let times = self.trades.iter().map(|it| it.at_us);
         assert!(stored.iter().map(|it| it.at_us).eq(times), "{venue:?}");
-        assert!(stored.iter().map(|it| it.id % SERIES_SPAN).eq(self.trades.iter().map(|it| it.id)));
+        assert!(
+            stored.iter().map(|it| it.id.0 % SERIES_SPAN).eq(self.trades.iter().map(|it| it.id.0))
+        );
         assert_eq!(self.stream.report(self.now).gaps_open, 0);
     }
 
@@ -254,7 +258,7 @@ fn skipped_ids_are_not_issued_and_dropped_trades_beside_them_are_fetched() {
         for mut market in VENUES.map(Market::open) {
             market.is_streamed = false;
             market.run(1, dropped);
-            let ids = IdSet::span(market.next_id, market.next_id + skipped - 1);
+            let ids = IdSet::span(TradeId(market.next_id), TradeId(market.next_id + skipped - 1));
             market.next_id += skipped;
             market.run(1, dropped);
             market.is_streamed = true;
@@ -272,7 +276,10 @@ fn trades_before_the_start_of_the_venues_history_are_lost() {
         market.run(1, 300);
         (market.is_streamed, market.listed_from) = (true, 10 + 250);
         market.run(30, 1);
-        assert_eq!(market.unissued_and_lost_ids(), (IdSet::new(), IdSet::span(5_011, 5_260)));
+        assert_eq!(
+            market.unissued_and_lost_ids(),
+            (IdSet::new(), IdSet::span(TradeId(5_011), TradeId(5_260)))
+        );
     }
 }
 
@@ -289,7 +296,8 @@ fn restarted_ids_begin_a_new_series_and_no_trade_is_dropped() {
             let (not_issued, lost) = market.unissued_and_lost_ids();
             assert!(lost.is_empty());
             assert!(
-                not_issued.contains_all(IdRange { first: last + 1, last: series * SERIES_SPAN })
+                not_issued
+                    .contains_all(IdRange { first: last + 1, last: TradeId(series * SERIES_SPAN) })
             );
         }
     }
@@ -304,7 +312,8 @@ fn missed_id_restart_counts_as_lossless_only_if_old_and_new_trades_are_listed() 
         market.run(2, 1_200);
         market.run(30, 0);
         let is_listed = market.listed_from == 0;
-        let lost = if is_listed { IdSet::new() } else { IdSet::span(5_011, 5_011) };
+        let lost =
+            if is_listed { IdSet::new() } else { IdSet::span(TradeId(5_011), TradeId(5_011)) };
         assert_eq!(market.unissued_and_lost_ids().1, lost);
         market.trades.drain(10..if is_listed { 10 } else { 15 });
         market.assert_every_trade_once_and_in_order();
@@ -331,10 +340,10 @@ fn new_worker_adopts_the_id_series_of_another_region() {
     let (now, mut out) = (BootTime::default(), Vec::new());
     stream.on_region_evidence(
         now,
-        Fact::SeriesBegan(TradeIdAndTime { id: SERIES_SPAN + 1, at_us: Micros(1) }),
+        Fact::SeriesBegan(TradeIdAndTime { id: TradeId(SERIES_SPAN + 1), at_us: Micros(1) }),
         &mut out,
     );
     stream.on_trade(now, trade(700), &mut out);
-    let stored = Trade { id: SERIES_SPAN + 700, ..trade(700) };
+    let stored = Trade { id: TradeId(SERIES_SPAN + 700), ..trade(700) };
     assert_eq!(out, [IntakeAction::Emit(FeedEvent::Trade(stored, Via::Feed))]);
 }

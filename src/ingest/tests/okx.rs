@@ -9,6 +9,7 @@ use crate::test_util::symbol;
 use crate::venue::Channel;
 use crate::venue::okx::Okx;
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -116,9 +117,12 @@ fn sequence_gaps_are_detected_and_sequence_resets_are_accepted() {
         let arg = json!({ "channel": "trades-all", "instId": "BTC-USD" });
         harness.receive_frame(json!({ "arg": arg, "data": [trade(id)] }));
     }
-    assert_eq!(harness.gaps(), [FeedGap::Trades(IdRange { first: 8, last: 9 })]);
+    assert_eq!(harness.gaps(), [FeedGap::Trades(IdRange { first: TradeId(8), last: TradeId(9) })]);
     let venue = harness.intake.venue();
-    let from = venue.capabilities().paging.cursor(IdRange { first: 8, last: 9 }, Micros::ZERO);
+    let from = venue
+        .capabilities()
+        .paging
+        .cursor(IdRange { first: TradeId(8), last: TradeId(9) }, Micros::ZERO);
     let path = venue.trades_path(&"BTC/USD".parse().unwrap(), from).unwrap();
     assert!(path.ends_with("instId=BTC-USD&type=1&after=108&limit=100"));
     harness

@@ -9,6 +9,7 @@ use crate::test_util::{source, symbol, trade};
 use crate::venue::kraken::Kraken;
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::clock::BootTime;
 
 #[test]
@@ -36,7 +37,7 @@ fn disconnected_feed_continues_with_trades_from_other_regions() {
     assert_eq!(apply(complete(Micros(6_500_000))), [watermark]);
     assert_eq!(apply(complete(Micros::secs(200))), [], "a future time must not move the watermark");
     // The other region also lacks trade 7. The gap holds back the watermark until the trade arrives.
-    let gap = FeedGap::Trades(IdRange { first: 7, last: 7 });
+    let gap = FeedGap::Trades(IdRange { first: TradeId(7), last: TradeId(7) });
     let opened = FeedEvent::GapOpened { source: source(), gap };
     assert_eq!(apply(Update::Trades(vec![trade(8)])), [opened, from_region(8)]);
     assert_eq!(apply(complete(Micros::secs(9))), []);

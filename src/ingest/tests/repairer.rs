@@ -5,6 +5,7 @@ use crate::ids::IdSet;
 use crate::model::IdRange;
 use crate::repairer::{Patience, Repairer, VenueRequest};
 use crate::test_util::trade;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::clock::BootTime;
 use std::time::Duration;
 
@@ -13,7 +14,10 @@ fn at(seconds: u64) -> BootTime {
 }
 
 fn ids(ranges: &[(u64, u64)]) -> IdSet {
-    ranges.iter().map(|&(first, last)| IdRange { first, last }).collect()
+    ranges
+        .iter()
+        .map(|&(first, last)| IdRange { first: TradeId(first), last: TradeId(last) })
+        .collect()
 }
 
 fn lacking(missing: &[(u64, u64)], held: &[(u64, u64)]) -> Repairer {
@@ -24,7 +28,7 @@ fn lacking(missing: &[(u64, u64)], held: &[(u64, u64)]) -> Repairer {
 
 /// Returns the next request for a pair that trades once a second.
 fn request(repairer: &mut Repairer, second: u64) -> Option<VenueRequest> {
-    repairer.next_request(at(second), |ids| trade(ids.first).at_us..=trade(ids.last).at_us)
+    repairer.next_request(at(second), |ids| trade(ids.first.0).at_us..=trade(ids.last.0).at_us)
 }
 
 /// Gives each request of two minutes this response. Returns the times of the requests, and the ids not issued.
@@ -43,7 +47,7 @@ fn always_respond(repairer: &mut Repairer, listed: &ListedTrades) -> (Vec<u64>, 
 fn short_holes_share_a_request_and_do_not_wait_for_a_long_one() {
     let mut repairer = lacking(&[(1, 5_000), (6_001, 6_002), (6_010, 6_010), (9_000, 9_000)], &[]);
     let requests = std::iter::from_fn(|| request(&mut repairer, 0));
-    let requested: Vec<_> = requests.map(|it| (it.ids.first, it.ids.last)).collect();
+    let requested: Vec<_> = requests.map(|it| (it.ids.first.0, it.ids.last.0)).collect();
     assert_eq!(requested, [(6_001, 6_010), (1, 5_000)]);
 }
 
@@ -56,7 +60,10 @@ fn venue_is_asked_for_a_held_id_only_after_a_search_has_failed() {
     repairer.accept(at(0), &mut found);
     assert_eq!(found, [5, 6].map(trade));
     assert_eq!(repairer.on_searched(at(0), &searched, true), IdSet::new());
-    assert_eq!(request(&mut repairer, 0).unwrap().ids, IdRange { first: 7, last: 9 });
+    assert_eq!(
+        request(&mut repairer, 0).unwrap().ids,
+        IdRange { first: TradeId(7), last: TradeId(9) }
+    );
     assert_eq!(repairer.wanted(at(1)), ids(&[(5, 9)]), "trades that were not stored are wanted");
 }
 
@@ -67,7 +74,10 @@ fn failing_hole_backs_off_alone_and_is_never_lost() {
     assert_eq!(seconds, [0, 1, 3, 7, 15, 31, 61, 91]);
     assert_eq!(repairer.on_searched(at(119), &ids(&[(5, 9)]), true), IdSet::new());
     repairer.set_missing(at(119), ids(&[(5, 9), (20, 21)]), &IdSet::new());
-    assert_eq!(request(&mut repairer, 119).unwrap().ids, IdRange { first: 20, last: 21 });
+    assert_eq!(
+        request(&mut repairer, 119).unwrap().ids,
+        IdRange { first: TradeId(20), last: TradeId(21) }
+    );
 }
 
 #[test]

@@ -7,6 +7,7 @@ use crate::feed::{
 };
 use crate::test_util::{self, source, symbol};
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -262,7 +263,7 @@ impl MockVenue {
             .expect("an event within ten minutes")
     }
 
-    async fn trade_ids(&mut self, count: usize) -> Vec<u64> {
+    async fn trade_ids(&mut self, count: usize) -> Vec<TradeId> {
         let mut ids = Vec::new();
         while ids.len() < count {
             if let FeedEvent::Trade(trade, _) = self.next_non_watermark().await {
@@ -340,9 +341,11 @@ fn trades(kind: &str, ids: impl IntoIterator<Item = u64>) -> Value {
 
 /// Returns stored trades that end at id 20 and lack the ids 11 to 13.
 fn resume_point_with_gap() -> ResumePoint {
-    let gap =
-        MissingIds { ids: IdRange { first: 11, last: 13 }, since_us: Micros(START_MS * 1_000) };
-    let last = TradeIdAndTime { id: 20, at_us: Micros(START_MS * 1_000 + 20_000_000) };
+    let gap = MissingIds {
+        ids: IdRange { first: TradeId(11), last: TradeId(13) },
+        since_us: Micros(START_MS * 1_000),
+    };
+    let last = TradeIdAndTime { id: TradeId(20), at_us: Micros(START_MS * 1_000 + 20_000_000) };
     ResumePoint { last, missing: vec![gap] }
 }
 
@@ -395,7 +398,7 @@ async fn gap_is_reported_and_filled_before_the_watermark_advances() {
     connection.send(trades("snapshot", [1, 2])).await;
     connection.send(trades("update", [6])).await;
     assert_eq!(venue.trade_ids(2).await, [1, 2]);
-    let gap = FeedGap::Trades(IdRange { first: 3, last: 5 });
+    let gap = FeedGap::Trades(IdRange { first: TradeId(3), last: TradeId(5) });
     assert_eq!(venue.next_non_watermark().await, FeedEvent::GapOpened { source: source(), gap });
     // The trade after the gap is emitted at once. REST's trades 7 to 9 are outside the gap, so they are not emitted.
     assert_eq!(venue.trade_ids(4).await, [6, 3, 4, 5]);
@@ -418,7 +421,10 @@ async fn trades_missed_during_downtime_are_fetched_on_resume() {
     let mut ids = venue.trade_ids(40).await;
     ids.sort_unstable();
     assert_eq!(ids, (21..=60).collect::<Vec<_>>());
-    let update = Update::Settled { source: source(), ids: crate::ids::IdSet::span(11, 13) };
+    let update = Update::Settled {
+        source: source(),
+        ids: crate::ids::IdSet::span(TradeId(11), TradeId(13)),
+    };
     venue.feed.updates.send(RegionUpdate { via: Via::Log, update }).await.unwrap();
     venue.wait_for_report(|report| btc_report(report).gaps_open == 0).await;
 }
@@ -456,7 +462,7 @@ async fn ids_that_the_venues_list_skips_are_not_issued() {
     loop {
         match venue.next_non_watermark().await {
             FeedEvent::Evidence { fact: Fact::NotIssued(ids), .. } => {
-                skipped.push((ids.first, ids.last))
+                skipped.push((ids.first.0, ids.last.0))
             }
             FeedEvent::GapClosed { .. } => break,
             other => panic!("unexpected {other:?}"),
@@ -649,7 +655,7 @@ async fn history_ending_before_a_gap_does_not_mark_trades_lost() {
     let mut connection = venue.accept_live().await;
     connection.send(trades("snapshot", [1, 2])).await;
     connection.send(trades("update", [6])).await;
-    let gap = FeedGap::Trades(IdRange { first: 3, last: 5 });
+    let gap = FeedGap::Trades(IdRange { first: TradeId(3), last: TradeId(5) });
     assert_eq!(venue.trade_ids(3).await, [1, 2, 6]);
     let feeding = tokio::spawn(async move {
         loop {

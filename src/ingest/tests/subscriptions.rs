@@ -3,6 +3,7 @@
 
 use crate::feed::{Fact, FeedEvent, FeedGap};
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 
 use super::harness::IntakeHarness;
 use crate::intake::{FetchKind, IntakeAction};
@@ -236,7 +237,7 @@ fn absence_is_repaired_only_if_it_is_short_and_small() {
     };
     let first_event =
         |absent_for_us, missed| first_event_after(30 * Micros::DAY, absent_for_us, missed);
-    let ids = |missed: u64| IdRange { first: 101, last: 100 + missed };
+    let ids = |missed: u64| IdRange { first: TradeId(101), last: TradeId(100 + missed) };
     let repaired = |n| (FeedEvent::GapOpened { source: source(), gap: FeedGap::Trades(ids(n)) }, n);
     let skipped =
         |n| (FeedEvent::Evidence { source: source(), fact: Fact::NotRecorded(ids(n)) }, 0);

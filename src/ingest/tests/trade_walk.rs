@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::clock::TokioClock;
 use cryptorun_platform::web::Web;
 use hyper::{Request, Response};
@@ -99,7 +100,7 @@ async fn walk(
         assert!(walk.thousandths_left() <= left && requests < 200, "{venue}: {walk:?}");
     }
     found.sort_unstable();
-    (found, requests, walk)
+    (found.into_iter().map(u64::from).collect(), requests, walk)
 }
 
 #[tokio::test(start_paused = true)]
@@ -128,10 +129,13 @@ async fn stored_trades_are_jumped_over() {
         for (first, last) in
             [(10_000, 159_500), (10_300, 160_000), (10_300, 159_500), (1, NEWEST_ID)]
         {
-            let stored = IdSet::span(first, last);
+            let stored = IdSet::span(TradeId(first), TradeId(last));
             let (found, requests, _) = walk(venue, 1, 10_000..160_000, &stored).await;
             assert!(
-                found.iter().copied().eq((10_000..160_000).filter(|id| !stored.contains(*id))),
+                found
+                    .iter()
+                    .copied()
+                    .eq((10_000..160_000).filter(|id| !stored.contains(TradeId(*id)))),
                 "{venue}"
             );
             assert!(requests <= 30, "{venue}: {requests} requests");

@@ -237,7 +237,9 @@ pub async fn trades_stored_exactly_once(lab: &Lab, ana: &Operator) -> Invariant 
         {
             let mut ids: BTreeMap<String, Vec<u64>> = BTreeMap::new();
             for trade in read_trades(Path::new(&table.folder))? {
-                ids.entry(format!("{} {}", trade.venue, trade.symbol)).or_default().push(trade.id);
+                ids.entry(format!("{} {}", trade.venue, trade.symbol))
+                    .or_default()
+                    .push(trade.id.0);
             }
             let mut rows = 0;
             for (source, mut ids) in ids {

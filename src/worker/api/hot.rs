@@ -15,6 +15,7 @@ use axum::Json;
 use axum::extract::State;
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::Millis;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_core::wire::{
     BestPrices, HotComparison, HotPairs, HotQuote, HotReconciliation, HotStream, HotTrade,
     HotTraffic, IdSpan,
@@ -40,7 +41,7 @@ pub(super) async fn trades(
     let limit = q.limit.unwrap_or(DEFAULT_ROW_LIMIT).min(ROWS_MAX);
     let mut view = readable_stream(&api, &peer, source, limit)?;
     if let Some(after) = q.after {
-        view = api.read_hot_trades(&view.source, after, limit).await?;
+        view = api.read_hot_trades(&view.source, TradeId(after), limit).await?;
     }
     Ok(Json(describe_stream(&api, view)))
 }
@@ -90,7 +91,7 @@ fn describe_stream(api: &WorkerApi, view: StreamView) -> HotStream {
         region: api.region.clone(),
         venue: view.source.venue.to_string(),
         symbol: view.source.symbol.to_string(),
-        last: view.last_id,
+        last: view.last_id.map(u64::from),
         proven_to: Some(proven_to),
         watermark: view.watermark_us.wall(),
         staleness: api.age(proven_to),

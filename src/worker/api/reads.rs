@@ -25,6 +25,7 @@ use cryptorun_archive::tables::trades::TableTrade;
 use cryptorun_archive::tables::trades::synthetic_ids::synthetic_id_at;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::net::Peer;
 use futures_util::stream::{self, StreamExt};
 use parameters::{RowsQuery, time};
@@ -141,13 +142,14 @@ pub(super) async fn trades(
         history
             .ids
             .get(&source.to_string())?
-            .within(&IdSet::span(0, synthetic_id_at(Micros::ZERO) - 1))
+            .within(&IdSet::span(TradeId::ZERO, synthetic_id_at(Micros::ZERO) - 1))
             .last()
     };
     let followed = scopes.main.sources.current();
     let live = followed.iter().filter(|it| reads_live && is_source_selected(&selection, it));
-    let live: Vec<_> =
-        live.map(|it| api.live_trades(it.clone(), newest(it).unwrap_or(0), &selection)).collect();
+    let live: Vec<_> = live
+        .map(|it| api.live_trades(it.clone(), newest(it).unwrap_or(TradeId::ZERO), &selection))
+        .collect();
     let batches =
         api.batches(move || stored.next_batch()).chain(stream::iter(live).flatten()).boxed();
     api.respond::<TableTrade>(export_options(q.format, q.numbers, &headers), &origin, batches).await

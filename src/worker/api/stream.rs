@@ -14,6 +14,7 @@ use axum::http::HeaderMap;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use cryptorun_core::model::scope::Tier;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_core::wire::HotQuote;
 use cryptorun_platform::net::Peer;
 use futures_util::{StreamExt, stream};
@@ -28,7 +29,7 @@ struct Subscription {
     /// The offset of the next in-memory trade to send; `None` while older trades are being replayed from the event log.
     next_offset: Option<u64>,
     /// The highest trade id that the client has.
-    last_trade_id: Option<u64>,
+    last_trade_id: Option<TradeId>,
     /// The trade ids last replayed from the event log. They are skipped if they also appear among the in-memory trades.
     replayed_ids: IdSet,
     quote: Option<HotQuote>,
@@ -47,8 +48,11 @@ pub(super) async fn stream(
         readable_stream(&api, &peer, parse_source(&api.hot, q.venue.as_deref(), &q.symbol)?, 0)?;
     api.worker.budget.admit_stream()?;
     // A reconnecting browser sends the id of the last event that it received.
-    let after =
-        headers.get("last-event-id").and_then(|id| id.to_str().ok()?.parse().ok()).or(q.after);
+    let after = headers
+        .get("last-event-id")
+        .and_then(|id| id.to_str().ok()?.parse().ok())
+        .or(q.after)
+        .map(TradeId);
     let (source, last_trade_id) = (view.source, after.or(view.last_id));
     let (next_offset, changes) =
         (api.hot.offset_after(&source, after), api.hot.changes(source.venue));
@@ -106,7 +110,7 @@ impl Subscription {
         self.reserved =
             Some(self.api.budget.wait_for_memory(REPLAY_PAGE_TRADES as u64).await.ok()?);
         let end = self.api.hot.offset_after(&self.source, None);
-        let after = self.last_trade_id.unwrap_or(0);
+        let after = self.last_trade_id.unwrap_or(TradeId::ZERO);
         // After an error the stream ends, and the client resumes it, if need be in another region.
         let view = self.api.read_hot_trades(&self.source, after, REPLAY_PAGE_TRADES).await;
         let view = view.ok().filter(|_| self.api.hot.read(&self.source, None, 0).is_some())?;
@@ -125,7 +129,7 @@ impl Subscription {
         Some(events)
     }
 
-    fn gaps_before(&self, id: u64) -> Vec<Event> {
+    fn gaps_before(&self, id: TradeId) -> Vec<Event> {
         let first =
             self.last_trade_id.and_then(|last| last.checked_add(1)).filter(|first| *first < id);
         let Some(first) = first else { return Vec::new() };

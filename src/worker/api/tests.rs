@@ -16,6 +16,7 @@ use axum::response::IntoResponse;
 use cryptorun_archive::import::batch::Group;
 use cryptorun_core::model::revocation::RevokedCertificate;
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_core::wire::{HotStream, IdSpan};
 use cryptorun_platform::identity::{IdentityClass, SpiffeId};
 use cryptorun_platform::listener::{ListenerLimits, PlainListener};
@@ -265,10 +266,17 @@ async fn ids_that_contradict_the_live_sequence_cannot_be_imported() {
     let contradiction = |id, at_us| {
         api.hot.ledger().find_order_contradiction(&trade(1).source, [(id, at_us)].into_iter())
     };
-    assert_eq!(contradiction(3, trade(3).at_us), None);
-    assert_eq!(contradiction(0, Micros::ZERO), None);
-    assert_eq!(contradiction(5, Micros::ZERO).unwrap(), "id 5 is above the newest live trade, 4");
-    assert!(contradiction(0, trade(4).at_us + Micros::HOUR).unwrap().contains("out of order"));
+    assert_eq!(contradiction(TradeId(3), trade(3).at_us), None);
+    assert_eq!(contradiction(TradeId::ZERO, Micros::ZERO), None);
+    assert_eq!(
+        contradiction(TradeId(5), Micros::ZERO).unwrap(),
+        "id 5 is above the newest live trade, 4"
+    );
+    assert!(
+        contradiction(TradeId::ZERO, trade(4).at_us + Micros::HOUR)
+            .unwrap()
+            .contains("out of order")
+    );
 }
 
 #[tokio::test]

@@ -219,6 +219,7 @@ mod tests {
     use crate::ingest::feed::SymbolReport;
     use crate::ingest::model::{Source, VenueId};
     use crate::storage::fenced_log::proofs::SourceProof;
+    use cryptorun_core::types::trade_id::TradeId;
 
     #[test]
     fn unconfirmed_pair_is_stale_and_halted_pair_does_not_count() {
@@ -236,7 +237,12 @@ mod tests {
             let proven_to = WallTime(second * 1000);
             proofs.insert(
                 source,
-                SourceProof { last_id, proven_to, is_halted, ..Default::default() },
+                SourceProof {
+                    last_id: last_id.map(TradeId),
+                    proven_to,
+                    is_halted,
+                    ..Default::default()
+                },
             );
         }
         let pairs = count_fresh_pairs(&Proofs::new(proofs), "kraken", &feed, |to| {

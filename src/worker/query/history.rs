@@ -4,9 +4,11 @@ use super::QueryError;
 use super::cache::{self, ExternalCovers, FileCache};
 use super::import_doubts::VenueComparisons;
 use crate::storage::fenced_log::proofs::Proofs;
+use crate::tiers::cold::closed::RecordsByToken;
 use crate::tiers::cold::scope::ColdScope;
 use crate::tiers::cold::versions::MinutesBySource;
 use crate::tiers::cold::versions::SourceChanges;
+use crate::tiers::cold::versions::cast_sets;
 use crate::tiers::cold::versions::{
     BreakDecisions, IMPORTED_MINUTES, IdsBySource, VersionEntry, VersionStore,
 };
@@ -42,7 +44,7 @@ pub struct TableSnapshot {
     pub proofs: Arc<Proofs>,
     /// The sequence numbers of the warm log records whose candles the snapshot's tables include, keyed by fencing
     /// token.
-    pub warm_records: Arc<IdsBySource>,
+    pub warm_records: Arc<RecordsByToken>,
     pub imported_minutes: Arc<MinutesBySource>,
     /// The minutes whose candles have not been rebuilt since an import or a revert.
     pub stale_minutes: Arc<MinutesBySource>,
@@ -134,7 +136,7 @@ impl TableSnapshot {
                 versions,
                 ids: Arc::new(ids),
                 proofs: Arc::new(proofs),
-                warm_records: Arc::new(warm_records),
+                warm_records: Arc::new(cast_sets(warm_records)),
                 imported_minutes,
                 stale_minutes,
                 first_us,

@@ -15,6 +15,7 @@ use cryptorun_archive::tables::candles::{CandleOrigin, TableCandle};
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::UnprovenReason;
 use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::lock;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -38,7 +39,7 @@ pub type VenueComparisons = Mutex<BTreeMap<String, Arc<VenueComparison>>>;
 pub struct ImportedSource {
     pub name: String,
     /// The id and time of the first trade that was received live.
-    pub first_live: Option<(u64, Micros)>,
+    pub first_live: Option<(TradeId, Micros)>,
 }
 
 /// The result of comparing one source, as sets of minutes.
@@ -122,9 +123,9 @@ impl TableSnapshot {
         let Some((ids, (live, _))) = self.ids.get(&source.name).zip(source.first_live) else {
             return false;
         };
-        let imported = ids.without(&IdSet::span(live, u64::MAX));
-        imported.first().is_some_and(|it| it <= FIRST_ROW_NUMBER_MAX)
-            && imported.last() < Some(live / 2)
+        let imported = ids.without(&IdSet::span(live, TradeId::MAX));
+        imported.first().is_some_and(|it| it.0 <= FIRST_ROW_NUMBER_MAX)
+            && imported.last() < Some(TradeId(live.0 / 2))
     }
 
     fn compare(&self, sources: &mut [(&String, VenueComparison)]) -> Result<(), QueryError> {

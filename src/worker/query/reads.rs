@@ -24,6 +24,7 @@ use cryptorun_archive::responses::DataOrigin;
 use cryptorun_archive::tables::trades::TableTrade;
 use cryptorun_core::types::quality::UnprovenReason;
 use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::trade_id::TradeId;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use std::collections::BTreeSet;
@@ -204,7 +205,12 @@ impl WorkerState {
     }
 
     /// Returns a source's trades above an id from the hot tier.
-    pub(crate) fn live_trades(&self, source: Source, after: u64, selection: &Selection) -> Batches {
+    pub(crate) fn live_trades(
+        &self,
+        source: Source,
+        after: TradeId,
+        selection: &Selection,
+    ) -> Batches {
         let start = (self.clone(), source, Some(after), selection.times.clone());
         let pages = stream::try_unfold(start, |(worker, source, after, times)| async move {
             let Some(after) = after else { return Ok(None) };
@@ -220,7 +226,7 @@ impl WorkerState {
     pub(crate) async fn read_hot_trades(
         &self,
         source: &Source,
-        after: u64,
+        after: TradeId,
         limit: usize,
     ) -> Result<StreamView, QueryError> {
         let (hot, source) = (Arc::clone(&self.hot), source.clone());
@@ -268,8 +274,8 @@ impl WorkerState {
 async fn read_live_page(
     worker: &WorkerState,
     source: &Source,
-    after: u64,
-) -> Result<(Vec<Trade>, Option<u64>), QueryError> {
+    after: TradeId,
+) -> Result<(Vec<Trade>, Option<TradeId>), QueryError> {
     let hot = &worker.hot;
     let (promised, durable_to) = (hot.ledger().retained(source), hot.last_durable_id(source));
     let view = worker.read_hot_trades(source, after, LIVE_PAGE_TRADES).await?;

@@ -19,6 +19,7 @@ use cryptorun_core::model::slo::Objective;
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::{DataVerdict, UnprovenReason};
 use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_core::types::trade_id::TradeId;
 use std::ops::Range;
 
 const WITHHELD_MAX: usize = 1_000;
@@ -120,13 +121,13 @@ pub fn of_trades(
     let mut proof = history.proofs.get(source).unwrap_or_default();
     let mut allowed = hot.overdue_after(source.venue);
     if with_log {
-        let later = IdSet::span(held.last().map_or(0, |last| last + 1), u64::MAX);
+        let later = IdSet::span(held.last().map_or(TradeId::ZERO, |last| last + 1), TradeId::MAX);
         held.insert_all(&hot.ledger().retained(source).within(&later));
         proof = evidence.extend_proof(proof, &held, None, now);
     } else {
         allowed.0 += Objective::ColdLag.thresholds().target;
     }
-    let all = IdSet::span(held.first().unwrap_or(1), held.last().unwrap_or(0));
+    let all = IdSet::span(held.first().unwrap_or(TradeId(1)), held.last().unwrap_or(TradeId::ZERO));
     let hole = |ids| {
         let times = hot.ledger().times_around(source, ids);
         Hole { ids, times: *times.start()..times.end().saturating_add(Micros(1)) }

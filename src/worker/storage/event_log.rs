@@ -31,6 +31,7 @@ mod tests;
 mod unconfirmed;
 
 use crate::supervisor::TaskHealth;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::{boxed, lock};
 use std::collections::BTreeMap;
 use std::io;
@@ -238,7 +239,7 @@ impl EventLog {
     }
 
     /// Returns the offset from which to read a source's trades from `id` onward, as far as they are retained.
-    pub fn start_offset_for(&self, source: &Source, id: u64) -> LogOffset {
+    pub fn start_offset_for(&self, source: &Source, id: TradeId) -> LogOffset {
         let segment = lock(&self.inner.segment_starts).start_segment_for(source, id);
         LogOffset { segment: segment.max(self.first_segment()), offset: 0 }
     }
@@ -251,7 +252,7 @@ impl EventLog {
 
     /// Returns, for each source, a trade id such that the log has not deleted any later trade. The map is empty if no
     /// segment was ever deleted. Blocks.
-    pub fn retained_after_ids(&self) -> Result<BTreeMap<Source, u64>, EventLogError> {
+    pub fn retained_after_ids(&self) -> Result<BTreeMap<Source, TradeId>, EventLogError> {
         let (log, first) = (self.inner.log(), self.first_segment());
         if first == 0 {
             return Ok(BTreeMap::new()); // Nothing was ever deleted.
@@ -284,7 +285,7 @@ impl EventLog {
     }
 
     /// Returns the highest id of a source's durable trades.
-    pub fn last_durable_id(&self, source: &Source) -> Option<u64> {
+    pub fn last_durable_id(&self, source: &Source) -> Option<TradeId> {
         lock(&self.inner.summary).resume_points.get(source).map(|it| it.last.id)
     }
 

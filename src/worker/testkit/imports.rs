@@ -16,12 +16,13 @@ use cryptorun_archive::tables::trades::{Taker, TradeValues as Row};
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::trade_id::TradeId;
 use std::ops::Range;
 
 /// Returns an import group with the same trades that `Site::ingest_trades` produces.
 pub fn group_with_ids(ids: impl IntoIterator<Item = u64>) -> Group {
     let row = |id: u64| Row {
-        id,
+        id: TradeId(id),
         at_us: Micros(1_766_015_990_000_000 + id * 1_000_000),
         price: to_table_scale(452_811, 1),
         quantity: to_table_scale(5_100, 8),

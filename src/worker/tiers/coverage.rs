@@ -39,6 +39,7 @@ use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::Quality;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_core::wire::{CoverageState, IdSpan, MissingTrades, SourceCoverage};
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::{Platform, boxed, lock};
@@ -305,7 +306,7 @@ impl CoverageTracker {
     fn id_coverage(
         &self,
         source: &Source,
-        expected: Option<(u64, u64)>,
+        expected: Option<(TradeId, TradeId)>,
         stored: &IdSet,
     ) -> IdCoverage {
         let expected = expected.filter(|(first, due)| first <= due);
@@ -325,7 +326,7 @@ impl CoverageTracker {
 
     /// Returns the last id of the gap-free run of stored ids that follows the id `due`. Trades therefore count as
     /// covered as soon as they are stored, even before they are due.
-    fn contiguous_end(&self, source: &Source, due: u64, stored: &IdSet) -> u64 {
+    fn contiguous_end(&self, source: &Source, due: TradeId, stored: &IdSet) -> TradeId {
         let Some(last) = stored.last().filter(|last| *last > due) else { return due };
         let missing = IdSet::from(stored.missing_in(IdRange { first: due + 1, last }));
         let holes =
@@ -336,7 +337,7 @@ impl CoverageTracker {
     fn describe(&self, scope: &ScopeId, ids: IdCoverage) -> (Source, SourceCoverage) {
         let IdCoverage { source, expected, holes, lost, not_recorded } = ids;
         // A row describes the ids since the source's last absence, so that it never claims those of the absence.
-        let resumed = not_recorded.last().map_or(0, |id| id.saturating_add(1));
+        let resumed = not_recorded.last().map_or(TradeId::ZERO, |id| id.saturating_add(1));
         let expected = expected.map(|it| IdRange { first: it.first.max(resumed), ..it });
         let expected = expected.filter(|it| it.first <= it.last);
         let now = self.config.session.reader_time();

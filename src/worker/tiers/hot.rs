@@ -61,6 +61,7 @@ use cryptorun_core::model::trade_comparison::ComparedTrades;
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::token::Token;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_core::wire::{HotTrade, TradeConflict};
 use cryptorun_platform::backoff::exponential_delay;
 use cryptorun_platform::clock::BootTime;
@@ -140,7 +141,7 @@ pub struct HotTierConfig {
 pub struct StreamView {
     pub source: Source,
     /// The highest trade id received.
-    pub last_id: Option<u64>,
+    pub last_id: Option<TradeId>,
     /// The venue time up to which the feed has delivered this source's trades.
     pub watermark_us: Micros,
     /// Ids below `last` that have not been received.
@@ -162,7 +163,7 @@ pub struct Traffic {
 /// Converts a trade to the form that the API returns.
 pub fn to_api(trade: &Trade, via: &Via) -> HotTrade {
     HotTrade {
-        id: trade.id,
+        id: trade.id.0,
         at: trade.at_us.wall(),
         price: render(trade.price.into(), trade.price_scale),
         quantity: render(trade.qty.into(), trade.qty_scale),
@@ -289,11 +290,16 @@ impl HotTier {
     }
 
     /// Returns a source's in-memory trades after an id, or else the latest ones, together with all its missing ids.
-    pub fn read(&self, source: &Source, after: Option<u64>, limit: usize) -> Option<StreamView> {
+    pub fn read(
+        &self,
+        source: &Source,
+        after: Option<TradeId>,
+        limit: usize,
+    ) -> Option<StreamView> {
         self.follows(source).then(|| self.view(source, after, limit))
     }
 
-    fn view(&self, source: &Source, after: Option<u64>, limit: usize) -> StreamView {
+    fn view(&self, source: &Source, after: Option<TradeId>, limit: usize) -> StreamView {
         let missing = self.ledger.overdue_ids(source);
         let lost = missing.within(&self.ledger.lost(source));
         let recent = self.recent().read(source, after, limit);
@@ -322,7 +328,7 @@ impl HotTier {
     pub async fn read_with_evicted(
         &self,
         source: &Source,
-        after: u64,
+        after: TradeId,
         limit: usize,
     ) -> Result<StreamView, EventLogError> {
         let mut view = self.view(source, Some(after), limit);
@@ -347,7 +353,7 @@ impl HotTier {
     }
 
     /// Returns the offset after trade `id` if that trade is in memory. Without an id, returns the end offset.
-    pub fn offset_after(&self, source: &Source, id: Option<u64>) -> Option<u64> {
+    pub fn offset_after(&self, source: &Source, id: Option<TradeId>) -> Option<u64> {
         let recent = self.recent();
         id.map_or(Some(recent.end_offset()), |id| {
             recent.offset(source, id).map(|offset| offset + 1)

@@ -23,6 +23,7 @@ use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::disk::{self, Disk};
 use cryptorun_platform::lock;
@@ -75,21 +76,21 @@ struct SourceRecord {
     /// Ids that neither another region nor the venue could supply, and those that are not fetched after an absence.
     lost: IdSet,
     /// Trade times by id, for the first trade that any region received and for both ends of each id range.
-    times_us: BTreeMap<u64, Micros>,
+    times_us: BTreeMap<TradeId, Micros>,
     /// For each scope, the lowest id of a live (not imported) trade that the scope has ever held.
-    tier_starts: BTreeMap<ScopeId, u64>,
+    tier_starts: BTreeMap<ScopeId, TradeId>,
     /// The highest id in the segments that the event log has deleted.
     #[serde(skip)]
-    deleted_to: Option<u64>,
+    deleted_to: Option<TradeId>,
     #[serde(default)]
     facts: SourceVenueFacts,
     /// The first id that the event log should have by now.
     #[serde(skip)]
-    due_from: Option<u64>,
+    due_from: Option<TradeId>,
     /// An id below `due_from` that another region has, with the time at which this region learned of it. The id becomes
     /// the new `due_from` after [`BACKFILL_GRACE`].
     #[serde(skip)]
-    due_next: Option<(BootTime, u64)>,
+    due_next: Option<(BootTime, TradeId)>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -119,7 +120,7 @@ impl Ledger {
         let resume = log.all_resume_points();
         for (source, record) in &mut state.sources {
             // The event log may have been deleted or replaced by an older one.
-            let reached = resume.get(source).map(|it| IdSet::span(0, it.last.id));
+            let reached = resume.get(source).map(|it| IdSet::span(TradeId::ZERO, it.last.id));
             record.received = record.received.within(&reached.unwrap_or_default());
         }
         if is_derived {
@@ -209,9 +210,9 @@ impl Ledger {
     }
 
     /// Returns whether the venue has restarted its trade numbering since it issued `id`.
-    pub fn has_series_ended(&self, source: &Source, id: u64) -> bool {
+    pub fn has_series_ended(&self, source: &Source, id: TradeId) -> bool {
         let first = lock(&self.0).sources.get(source).and_then(|it| it.facts.series);
-        first.is_some_and(|first| id < series::offset(first.id))
+        first.is_some_and(|first| id.0 < series::offset(first.id))
     }
 
     /// Removes the trades that happened after the venue restarted its numbering but have ids of the old numbering. The
@@ -245,7 +246,7 @@ impl Ledger {
     }
 
     /// Records, by source, the last id in segments that the log has deleted.
-    pub fn set_deleted(&self, deleted_to: BTreeMap<Source, u64>) {
+    pub fn set_deleted(&self, deleted_to: BTreeMap<Source, TradeId>) {
         let mut state = lock(&self.0);
         for (source, id) in deleted_to {
             state.source_record_mut(&source).deleted_to = Some(id);
@@ -272,7 +273,7 @@ impl Ledger {
 
     /// Returns, for each source, the lowest id that the log has ever received and the last id of its absences. Other
     /// regions may have begun or resumed recording earlier than these.
-    pub fn recording_starts(&self) -> BTreeMap<Source, (u64, Option<u64>)> {
+    pub fn recording_starts(&self) -> BTreeMap<Source, (TradeId, Option<TradeId>)> {
         let start = |(source, it): (&Source, &SourceRecord)| {
             Some((source.clone(), (it.received.first()?, it.facts.not_recorded.last())))
         };
@@ -295,7 +296,7 @@ impl Ledger {
         self.missing_from(source, first.max(self.first_in_log(source)))
     }
 
-    fn missing_from(&self, source: &Source, first: Option<u64>) -> IdSet {
+    fn missing_from(&self, source: &Source, first: Option<TradeId>) -> IdSet {
         let received = self.received(source);
         let expected = first.zip(received.last()).map(|(first, last)| IdSet::span(first, last));
         expected.unwrap_or_default().without(&received).without(&self.not_issued(source))
@@ -332,7 +333,7 @@ impl Ledger {
     }
 
     /// Returns the first id that the log should have: its own first, or an earlier one that another log holds.
-    pub fn first_in_log(&self, source: &Source) -> Option<u64> {
+    pub fn first_in_log(&self, source: &Source) -> Option<TradeId> {
         lock(&self.0).first_in_log(source)
     }
 
@@ -344,12 +345,12 @@ impl Ledger {
         scope: &ScopeId,
         source: &Source,
         stored: &IdSet,
-        due_from: u64,
-    ) -> Option<u64> {
+        due_from: TradeId,
+    ) -> Option<TradeId> {
         let mut state = lock(&self.0);
         let available = state.available(source).first().map(|first| first.max(due_from));
         let record = state.sources.get_mut(source)?;
-        let live = IdSet::span(*record.times_us.first_key_value()?.0, u64::MAX);
+        let live = IdSet::span(*record.times_us.first_key_value()?.0, TradeId::MAX);
         let known = record.tier_starts.get(scope).copied();
         let first = [known, stored.within(&live).first(), available].into_iter().flatten().min()?;
         record.tier_starts.insert(scope.clone(), first);
@@ -362,12 +363,12 @@ impl Ledger {
         source: &Source,
         stored: &IdSet,
         before: WallTime,
-    ) -> Option<u64> {
+    ) -> Option<TradeId> {
         let before_us = Some(before.micros()).filter(|it| *it > Micros::ZERO)?;
         let state = lock(&self.0);
         let times_us = &state.sources.get(source)?.times_us;
         let (first, _) = times_us.first_key_value().filter(|(_, at_us)| **at_us < before_us)?;
-        match stored.within(&IdSet::span(*first, i64::MAX.cast_unsigned())).first() {
+        match stored.within(&IdSet::span(*first, TradeId::VENUE_MAX)).first() {
             Some(kept) => kept.checked_sub(1),
             None => times_us.iter().rfind(|(_, at_us)| **at_us < before_us).map(|(id, _)| *id),
         }
@@ -410,7 +411,7 @@ impl Ledger {
     pub fn find_order_contradiction(
         &self,
         source: &Source,
-        mut trades: impl Iterator<Item = (u64, Micros)>,
+        mut trades: impl Iterator<Item = (TradeId, Micros)>,
     ) -> Option<String> {
         /// Allows for rounded times in imported files, and for venue times that step back slightly.
         const TOLERANCE_US: Micros = Micros::MINUTE;
@@ -435,7 +436,7 @@ impl Ledger {
     }
 
     /// Returns the newest trade of a source that any region has reported, as id and time.
-    pub fn last_trade(&self, source: &Source) -> Option<(u64, Micros)> {
+    pub fn last_trade(&self, source: &Source) -> Option<(TradeId, Micros)> {
         let state = lock(&self.0);
         state.sources.get(source)?.times_us.last_key_value().map(|(id, at_us)| (*id, *at_us))
     }
@@ -456,7 +457,7 @@ impl Ledger {
 
     pub(super) fn summary_of(&self, source: &Source) -> SourceSummary {
         let record = lock(&self.0).sources.get(source).cloned().unwrap_or_default();
-        let mark = |(id, at_us): (&u64, &Micros)| (*id, *at_us);
+        let mark = |(id, at_us): (&TradeId, &Micros)| (*id, *at_us);
         let (first, last) = (record.times_us.first_key_value(), record.times_us.last_key_value());
         let ends = first.map(mark).zip(last.map(mark));
         let available = record.retained();
@@ -538,7 +539,7 @@ impl State {
         true
     }
 
-    fn first_in_log(&self, source: &Source) -> Option<u64> {
+    fn first_in_log(&self, source: &Source) -> Option<TradeId> {
         let own = self.sources.get(source).and_then(|it| it.received.first());
         let others = self.peers.iter().filter_map(|peer| peer.available.get(source)?.first());
         others.chain(own).min()
@@ -560,7 +561,8 @@ impl SourceRecord {
         }
         self.facts.not_issued.remove(trade.id);
         self.times_us.insert(trade.id, trade.at_us);
-        for id in trade.id.saturating_sub(1).max(1)..=trade.id.saturating_add(1) {
+        let first = trade.id.saturating_sub(1).max(TradeId(1));
+        for id in (IdRange { first, last: trade.id.saturating_add(1) }).each() {
             if self.received.contains_all(IdRange { first: id - 1, last: id.saturating_add(1) }) {
                 self.times_us.remove(&id);
             }
@@ -568,7 +570,7 @@ impl SourceRecord {
     }
 
     fn forget_misnumbered(&mut self) {
-        let is_wrong = |id: &u64, at_us: &mut Micros| {
+        let is_wrong = |id: &TradeId, at_us: &mut Micros| {
             self.facts.is_misnumbered(TradeIdAndTime { id: *id, at_us: *at_us })
         };
         for (id, _) in self.times_us.extract_if(.., is_wrong).collect::<Vec<_>>() {
@@ -578,13 +580,13 @@ impl SourceRecord {
         }
     }
 
-    fn first_expected_id(&self) -> Option<u64> {
+    fn first_expected_id(&self) -> Option<TradeId> {
         self.due_from.or(self.received.first())
     }
 
     /// Returns the first id that the event log should have by now. If `lowest` is below that id, `lowest` takes its
     /// place once [`BACKFILL_GRACE`] has passed.
-    fn advance_start(&mut self, lowest: u64, now: BootTime) -> u64 {
+    fn advance_start(&mut self, lowest: TradeId, now: BootTime) -> TradeId {
         let aged = self.due_next.take_if(|(since, _)| now - *since >= BACKFILL_GRACE);
         self.due_from = self.first_expected_id().into_iter().chain(aged.map(|(_, id)| id)).min();
         if self.due_from.is_none_or(|first| lowest < first) {
@@ -594,11 +596,12 @@ impl SourceRecord {
     }
 
     fn retained(&self) -> IdSet {
-        self.received.without(&self.deleted_to.map(|id| IdSet::span(0, id)).unwrap_or_default())
+        self.received
+            .without(&self.deleted_to.map(|id| IdSet::span(TradeId::ZERO, id)).unwrap_or_default())
     }
 
     /// Records the id and time of the first and the last trade that another region knows.
-    fn extend_times(&mut self, first: (u64, Micros), last: (u64, Micros)) {
+    fn extend_times(&mut self, first: (TradeId, Micros), last: (TradeId, Micros)) {
         if self.times_us.first_key_value().is_none_or(|(id, _)| first.0 < *id) {
             self.times_us.insert(first.0, first.1);
         }
@@ -635,9 +638,11 @@ fn read(disk: &dyn Disk) -> io::Result<Option<State>> {
 fn oldest_trades(
     log: &EventLog,
     mut sources: BTreeSet<Source>,
-) -> Result<BTreeMap<Source, (u64, Micros)>, EventLogError> {
+) -> Result<BTreeMap<Source, (TradeId, Micros)>, EventLogError> {
     let (mut found, mut at) = (BTreeMap::new(), LogOffset::default());
-    while let Some(start) = sources.iter().map(|source| log.start_offset_for(source, 0)).min() {
+    while let Some(start) =
+        sources.iter().map(|source| log.start_offset_for(source, TradeId::ZERO)).min()
+    {
         let from = at.max(start);
         let (events, next) = log.read(from)?;
         for event in events {
@@ -664,10 +669,12 @@ mod tests {
     #[test]
     fn earlier_trades_become_overdue_after_the_backfill_grace() {
         let (ledger, btc) = (Ledger::default(), source("BTC/USD"));
-        let trade =
-            Trade { id: 50, ..TestWorkersState::default().issue_trade(btc.clone(), Micros(1)) };
+        let trade = Trade {
+            id: TradeId(50),
+            ..TestWorkersState::default().issue_trade(btc.clone(), Micros(1))
+        };
         ledger.record_events(&[FeedEvent::Trade(trade, Via::Feed)]);
-        let (available, lost) = (IdSet::span(10, 50), IdSet::new());
+        let (available, lost) = (IdSet::span(TradeId(10), TradeId(50)), IdSet::new());
         let theirs = SourceSummary { source: btc.clone(), available, lost, ends: None };
         let (worker, conflicts, resident) = Default::default();
         let summary = CoverageSummary { worker, sources: vec![theirs], conflicts, resident };
@@ -675,7 +682,10 @@ mod tests {
         let at = |seconds| {
             ledger.advance_expected_ranges(BootTime(0) + Duration::from_secs(seconds))[&btc].first
         };
-        assert_eq!((at(0), at(14), ledger.overdue_ids(&btc).count()), (50, 50, 0));
-        assert_eq!((at(15), ledger.overdue_ids(&btc)), (10, IdSet::span(10, 49)));
+        assert_eq!((at(0).0, at(14).0, ledger.overdue_ids(&btc).count()), (50, 50, 0));
+        assert_eq!(
+            (at(15).0, ledger.overdue_ids(&btc)),
+            (10, IdSet::span(TradeId(10), TradeId(49)))
+        );
     }
 }

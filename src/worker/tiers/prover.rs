@@ -12,6 +12,7 @@ use crate::tiers::ledger::Ledger;
 use crate::tiers::sources::ScopeSources;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_core::types::trade_id::TradeId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -160,11 +161,13 @@ impl Prover {
     /// the scope's retention has removed, and all of a source that was removed long enough ago.
     pub fn with_expired_ids(&self, mut stored: SourceIds, sources: &ScopeSources) -> SourceIds {
         let (set, before) = (sources.snapshot(), self.sink.view().proofs.expired_before());
-        stored.extend(set.settled().map(|source| (source.clone(), IdSet::span(0, u64::MAX))));
+        stored.extend(
+            set.settled().map(|source| (source.clone(), IdSet::span(TradeId::ZERO, TradeId::MAX))),
+        );
         for source in set.current.iter().filter(|_| before.0 > 0) {
             let ids = stored.entry(source.clone()).or_default();
             if let Some(last) = self.ledger.last_expired_id(source, ids, before) {
-                ids.insert_all(&IdSet::span(0, last));
+                ids.insert_all(&IdSet::span(TradeId::ZERO, last));
             }
         }
         stored

@@ -21,6 +21,7 @@ use crate::ingest::sequence::TradeIdAndTime;
 use crate::storage::fenced_log::proofs::SourceProof;
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_core::types::trade_id::TradeId;
 use std::collections::BTreeMap;
 
 /// A venue timestamp that is further than this ahead of the cluster's time is ignored. The time up to which data counts
@@ -36,7 +37,7 @@ pub struct IdEvidence {
     pub not_recorded: IdSet,
     pub venue_latest: Option<Latest>,
     /// The times of some trades by id, beginning with the first that any region received live.
-    pub times_us: BTreeMap<u64, Micros>,
+    pub times_us: BTreeMap<TradeId, Micros>,
 }
 
 impl IdEvidence {
@@ -80,15 +81,15 @@ impl IdEvidence {
     /// Returns the ids in `held` from the first trade that was received live. Earlier ids are imported history, which
     /// may have gaps.
     pub fn live_ids(&self, held: &IdSet) -> IdSet {
-        let first = self.times_us.first_key_value().map_or(0, |(id, _)| *id);
-        held.within(&IdSet::span(first, i64::MAX.cast_unsigned()))
+        let first = self.times_us.first_key_value().map_or(TradeId::ZERO, |(id, _)| *id);
+        held.within(&IdSet::span(first, TradeId::VENUE_MAX))
     }
 
     /// Returns the last id of the contiguous run that follows `from`, or that starts at the first live id if `from` is
     /// `None`. Skipped and lost ids do not break a run.
-    fn contiguous_end(&self, from: Option<u64>, held: &IdSet) -> Option<u64> {
+    fn contiguous_end(&self, from: Option<TradeId>, held: &IdSet) -> Option<TradeId> {
         let mut settled = self.live_ids(held);
-        let first_live = self.times_us.first_key_value().map_or(0, |(id, _)| *id);
+        let first_live = self.times_us.first_key_value().map_or(TradeId::ZERO, |(id, _)| *id);
         let next = from.map(|id| id.saturating_add(1).max(first_live)).or(settled.first())?;
         settled.insert_all(&self.not_issued);
         settled.insert_all(&self.lost);

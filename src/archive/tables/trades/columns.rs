@@ -3,6 +3,7 @@
 use super::{TableTrade, Taker};
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::symbol::Symbol;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_core::wire::IdSpan;
 use std::borrow::Cow;
 use std::ops::Range;
@@ -10,7 +11,7 @@ use std::ops::Range;
 /// A trade without its source. The fields are those of [`TableTrade`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TradeValues {
-    pub id: u64,
+    pub id: TradeId,
     pub at_us: Micros,
     pub price: i128,
     pub quantity: i128,
@@ -27,7 +28,7 @@ impl From<&TableTrade> for TradeValues {
 /// A sequence of trades. All columns have the same length.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TradeColumns {
-    pub(crate) ids: Vec<u64>,
+    pub(crate) ids: Vec<TradeId>,
     pub(crate) times_us: Vec<Micros>,
     pub(crate) prices: Vec<i128>,
     pub(crate) quantities: Vec<i128>,
@@ -35,9 +36,9 @@ pub struct TradeColumns {
 }
 
 /// Returns the runs of consecutive ids, in their order.
-pub fn id_spans(ids: &[u64]) -> impl Iterator<Item = IdSpan> + '_ {
+pub fn id_spans(ids: &[TradeId]) -> impl Iterator<Item = IdSpan> + '_ {
     let runs = ids.chunk_by(|a, b| a.checked_add(1) == Some(*b));
-    runs.map(|run| IdSpan { first: run[0], last: run[run.len() - 1] })
+    runs.map(|run| IdSpan { first: run[0].0, last: run[run.len() - 1].0 })
 }
 
 impl TradeColumns {
@@ -60,7 +61,7 @@ impl TradeColumns {
         self.ids.is_empty()
     }
 
-    pub fn ids(&self) -> &[u64] {
+    pub fn ids(&self) -> &[TradeId] {
         &self.ids
     }
 

@@ -193,9 +193,9 @@ mod tests {
             "last":"1688669598280411233"}}"#;
         let page = decode_trades(&btc(), body).expect("a page");
         let [first, second] = page.trades.as_slice() else { panic!("two trades") };
-        assert_eq!((first.id, first.price, first.qty), (61_044_952, 302_434, 34_507_674));
+        assert_eq!((first.id.0, first.price, first.qty), (61_044_952, 302_434, 34_507_674));
         assert_eq!((first.taker, first.at_us.0), (Side::Buy, 1_688_669_597_827_736));
-        assert_eq!((second.id, second.taker), (61_044_953, Side::Sell));
+        assert_eq!((second.id.0, second.taker), (61_044_953, Side::Sell));
         assert_eq!(page.next, None, "a short page is the last one so far");
     }
 

@@ -80,7 +80,7 @@ impl Worker {
             while !condition(self) {
                 match self.events.recv().await.unwrap() {
                     FeedEvent::Trade(trade, _) if trade.source.symbol == self.btc => {
-                        assert!(self.ids.insert(trade.id), "trade {} came twice", trade.id);
+                        assert!(self.ids.insert(trade.id.0), "trade {} came twice", trade.id);
                     }
                     FeedEvent::Trade(..) | FeedEvent::Watermark { .. } => {}
                     FeedEvent::Evidence { fact: Fact::Latest(_), .. } => {}

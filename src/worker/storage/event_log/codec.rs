@@ -3,6 +3,7 @@
 //! The segment log stores a record's kind, and this module defines its body. Kind numbers are never reused.
 
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 use std::collections::BTreeMap;
 
 use cryptorun_platform::segments::LogOffset;
@@ -60,7 +61,7 @@ pub fn write_event(event: &FeedEvent, kind: u8, to: &mut Vec<u8>) {
     match event {
         FeedEvent::Trade(trade, via) => {
             write_source(&trade.source, to);
-            to.extend_from_slice(&trade.id.to_le_bytes());
+            to.extend_from_slice(&trade.id.0.to_le_bytes());
             to.extend_from_slice(&trade.at_us.0.to_le_bytes());
             to.extend_from_slice(&trade.price.to_le_bytes());
             to.extend_from_slice(&trade.qty.to_le_bytes());
@@ -113,7 +114,7 @@ pub fn read_event(
         TRADE | TRADE_VIA => {
             let trade = Trade {
                 source: from.source()?,
-                id: from.u64()?,
+                id: TradeId(from.u64()?),
                 at_us: Micros(from.u64()?),
                 price: from.u64()?.cast_signed(),
                 qty: from.u64()?.cast_signed(),
@@ -147,7 +148,7 @@ pub fn write_summary(summary: &LogSummary, to: &mut Vec<u8>) {
     write_count(summary.resume_points.len(), to);
     for (source, resume) in &summary.resume_points {
         write_source(source, to);
-        to.extend_from_slice(&resume.last.id.to_le_bytes());
+        to.extend_from_slice(&resume.last.id.0.to_le_bytes());
         to.extend_from_slice(&resume.last.at_us.0.to_le_bytes());
         write_count(resume.missing.len(), to);
         for missing in &resume.missing {
@@ -163,7 +164,7 @@ pub fn read_summary(body: &[u8]) -> Result<LogSummary, EventCodecError> {
     let mut resume_points = BTreeMap::new();
     for _ in 0..from.u32()? {
         let source = from.source()?;
-        let last = TradeIdAndTime { id: from.u64()?, at_us: Micros(from.u64()?) };
+        let last = TradeIdAndTime { id: TradeId(from.u64()?), at_us: Micros(from.u64()?) };
         let mut missing = Vec::new();
         for _ in 0..from.u32()? {
             missing.push(MissingIds { ids: from.ids()?, since_us: Micros(from.u64()?) });
@@ -212,8 +213,8 @@ fn write_text(text: &str, to: &mut Vec<u8>) {
 }
 
 fn write_ids(ids: IdRange, to: &mut Vec<u8>) {
-    to.extend_from_slice(&ids.first.to_le_bytes());
-    to.extend_from_slice(&ids.last.to_le_bytes());
+    to.extend_from_slice(&ids.first.0.to_le_bytes());
+    to.extend_from_slice(&ids.last.0.to_le_bytes());
 }
 
 fn write_count(count: usize, to: &mut Vec<u8>) {
@@ -271,7 +272,7 @@ impl Reader<'_> {
     }
 
     fn ids(&mut self) -> Result<IdRange, EventCodecError> {
-        let ids = IdRange { first: self.u64()?, last: self.u64()? };
+        let ids = IdRange { first: TradeId(self.u64()?), last: TradeId(self.u64()?) };
         if ids.first > ids.last { Err(self.unknown_value_error("id range")) } else { Ok(ids) }
     }
 

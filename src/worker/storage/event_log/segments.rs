@@ -5,6 +5,7 @@ use crate::ingest::model::Source;
 use crate::ingest::sequence::{ResumePoint, TradeIdAndTime};
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::trade_id::TradeId;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ impl SegmentStarts {
 
     /// Returns the segment from which to read a source's trades from `id` onward. The result is one segment earlier
     /// than the index suggests, because an index entry may omit the last batch before its segment.
-    pub fn start_segment_for(&self, source: &Source, id: u64) -> u64 {
+    pub fn start_segment_for(&self, source: &Source, id: TradeId) -> u64 {
         let before = |starts: &BTreeMap<Source, TradeIdAndTime>| {
             starts.get(source).is_none_or(|newest| newest.id < id)
         };
@@ -76,7 +77,7 @@ mod tests {
         let mut starts = SegmentStarts::default();
         for segment in 1..=10 {
             let id = segment * 10 - 1;
-            let last = TradeIdAndTime { id, at_us: Micros(id * 1_000_000) };
+            let last = TradeIdAndTime { id: TradeId(id), at_us: Micros(id * 1_000_000) };
             let resume = ResumePoint { last, missing: vec![] };
             starts.record_start(segment, &[(source("BTC/USD"), resume)].into());
         }
@@ -87,10 +88,10 @@ mod tests {
     fn trade_is_in_or_shortly_after_the_returned_segment() {
         let starts = ten_segments();
         for id in 0..110 {
-            let segment = starts.start_segment_for(&source("BTC/USD"), id);
+            let segment = starts.start_segment_for(&source("BTC/USD"), TradeId(id));
             assert!(segment <= id / 10 && segment + 2 >= id / 10, "{id}: {segment}");
         }
-        let unseen = starts.start_segment_for(&source("ETH/USD"), 5);
+        let unseen = starts.start_segment_for(&source("ETH/USD"), TradeId(5));
         assert_eq!(unseen, 9, "no indexed segment has a trade of this source");
     }
 

@@ -68,7 +68,7 @@ fn ids(logged: &[LoggedEvent]) -> Vec<u64> {
         FeedEvent::Trade(trade, _) => Some(trade.id),
         _ => None,
     };
-    logged.iter().filter_map(id).collect()
+    logged.iter().filter_map(id).map(u64::from).collect()
 }
 
 #[tokio::test(start_paused = true)]
@@ -94,8 +94,8 @@ async fn trades_after_the_reported_id_are_retained() {
     }
     let behind = event_log.retained_after_ids().expect("a read")[&source()];
     let (events, _) = event_log.read(LogOffset::default()).expect("a read");
-    let first = trades(behind + 1..behind + 2).remove(0);
-    assert!(behind > 400 && events.contains(&first), "{behind}");
+    let first = trades(behind.0 + 1..behind.0 + 2).remove(0);
+    assert!(behind > TradeId(400) && events.contains(&first), "{behind}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -155,7 +155,7 @@ async fn segments_are_deleted_once_every_consumer_has_acknowledged_them() {
     event_log.append(&trades(1_000..1_001)).await.expect("stored");
     let event_log = reopen_after_power_loss(&disk, settings());
     let resume = &event_log.resume_points(VenueId::Kraken)[&symbol("BTC/USD")];
-    assert_eq!(resume.last, TradeIdAndTime { id: 1_000, at_us: Micros(1_000_000_000) });
+    assert_eq!(resume.last, TradeIdAndTime { id: TradeId(1_000), at_us: Micros(1_000_000_000) });
 }
 
 #[tokio::test]
@@ -236,19 +236,22 @@ async fn only_open_gaps_are_restored_after_a_crash() {
     let closed = |gap| FeedEvent::GapClosed { source: source(), gap };
     event_log.append(&trades([1])).await.expect("stored");
     let crossed = FeedGap::Book(BookGap::Crossed);
-    event_log.append(&[opened(gap(2, 4)), opened(crossed)]).await.expect("stored");
+    event_log
+        .append(&[opened(gap(TradeId(2), TradeId(4))), opened(crossed)])
+        .await
+        .expect("stored");
     event_log.append(&trades([5])).await.expect("stored");
-    event_log.append(&[opened(gap(6, 6))]).await.expect("stored");
+    event_log.append(&[opened(gap(TradeId(6), TradeId(6)))]).await.expect("stored");
     event_log.append(&trades([7, 3, 6])).await.expect("stored");
-    event_log.append(&[closed(gap(6, 6))]).await.expect("stored");
+    event_log.append(&[closed(gap(TradeId(6), TradeId(6)))]).await.expect("stored");
     let event_log = reopen_after_power_loss(&disk, settings());
     let resume = event_log.resume_points(VenueId::Kraken)[&symbol("BTC/USD")].clone();
     // Trade 3 is stored, and is not fetched again.
     let missing = [2, 4].map(|id| MissingIds {
-        ids: IdRange { first: id, last: id },
+        ids: IdRange { first: TradeId(id), last: TradeId(id) },
         since_us: Micros((id - 1) * 1_000_000),
     });
-    let last = TradeIdAndTime { id: 7, at_us: Micros::secs(7) };
+    let last = TradeIdAndTime { id: TradeId(7), at_us: Micros::secs(7) };
     assert_eq!(resume, ResumePoint { last, missing: missing.into() });
 }
 
@@ -401,7 +404,7 @@ fn record_encoding_matches_golden_bytes() {
         let hex: String = body.iter().map(|byte| format!("{byte:02x}")).collect();
         format!("{:02x} {hex}", codec::kind_of(event).unwrap())
     };
-    let ids = IdRange { first: 2, last: 3 };
+    let ids = IdRange { first: TradeId(2), last: TradeId(3) };
     let (source, crossed) = (source(), FeedGap::Book(BookGap::Crossed));
     assert_eq!(
         [
@@ -430,7 +433,12 @@ fn via() -> impl Strategy<Value = Via> {
 }
 
 fn event() -> impl Strategy<Value = FeedEvent> {
-    let ids = || (0u64..9, 0u64..9).prop_map(|(first, more)| IdRange { first, last: first + more });
+    let ids = || {
+        (0u64..9, 0u64..9).prop_map(|(first, more)| IdRange {
+            first: TradeId(first),
+            last: TradeId(first + more),
+        })
+    };
     let gap = || {
         prop_oneof![
             ids().prop_map(FeedGap::Trades),
@@ -521,7 +529,7 @@ async fn acknowledged_trades_are_retained_and_can_be_found_by_id() {
     event_log.append(&trades([500])).await.expect("stored, and the acknowledgement with it");
     let event_log = reopen_after_power_loss(&disk, kept);
     for wanted in [0, 7, 149, 299, 499] {
-        let at = event_log.start_offset_for(&source(), wanted);
+        let at = event_log.start_offset_for(&source(), TradeId(wanted));
         let (events, _) = event_log.read(at).expect("a read");
         let is_wanted = |it: &FeedEvent| matches!(it, FeedEvent::Trade(it, _) if it.id == wanted);
         let found = events.iter().position(is_wanted);

@@ -60,6 +60,7 @@ mod tests {
     use super::*;
     use crate::ingest::ids::IdSet;
     use crate::ingest::test_util::trade;
+    use cryptorun_core::types::trade_id::TradeId;
 
     #[test]
     fn events_are_confirmed_only_up_to_the_first_trade_that_is_not_stored() {
@@ -70,8 +71,9 @@ mod tests {
             unconfirmed.add(at(id * 10), [trade(id)].iter());
             assert_eq!(unconfirmed.confirm(&SourceIds::new()), None);
         }
-        let without_second = IdSet::span(1, 3).without(&IdSet::span(2, 2));
+        let without_second =
+            IdSet::span(TradeId(1), TradeId(3)).without(&IdSet::span(TradeId(2), TradeId(2)));
         assert_eq!(unconfirmed.confirm(&stored(without_second)), Some(at(10)));
-        assert_eq!(unconfirmed.confirm(&stored(IdSet::span(2, 2))), Some(at(30)));
+        assert_eq!(unconfirmed.confirm(&stored(IdSet::span(TradeId(2), TradeId(2)))), Some(at(30)));
     }
 }

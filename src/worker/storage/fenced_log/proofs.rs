@@ -8,13 +8,14 @@ use super::store::{Store, StoreError};
 use crate::ingest::model::Source;
 use crate::storage::codec::{decode, encode};
 use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::trade_id::TradeId;
 use std::collections::BTreeMap;
 
 /// States up to which trade id and time the log is known to have all of one source's trades.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SourceProof {
     /// Every id up to this one is stored, known to be lost, or was never issued. `None` before the first trade.
-    pub last_id: Option<u64>,
+    pub last_id: Option<TradeId>,
     /// No trade before this time has an id above `last_id`. Never decreases once `last_id` is set.
     pub proven_to: WallTime,
     /// The venue time up to which this source's feed has been processed. The source's candles close when this time
@@ -37,7 +38,7 @@ pub struct Proofs {
 
 /// The serialized form of [`Proofs`]: a base time, then each source with its times given as milliseconds before the
 /// base, which keeps the numbers small.
-type Encoded = (u64, Vec<(Source, Option<u64>, u64, u64, bool)>);
+type Encoded = (u64, Vec<(Source, Option<TradeId>, u64, u64, bool)>);
 
 impl Proofs {
     pub fn new(sources: BTreeMap<Source, SourceProof>) -> Self {
@@ -126,7 +127,7 @@ mod tests {
         let (source, old) =
             (rows[0].source.clone(), batch(Token::NONE, Position::START, BatchKind::Data, rows));
         let proof = SourceProof {
-            last_id: Some(300),
+            last_id: Some(TradeId(300)),
             proven_to: WallTime(1_000),
             watermark: WallTime(1_020),
             is_halted: true,

@@ -233,7 +233,7 @@ async fn long_absence_is_served_as_not_recorded_in_every_region_and_is_not_repai
         for (_, row) in site.shared.coverage.report().await.unwrap() {
             assert_eq!(row.state, CoverageState::Complete, "{row:?}");
             let claims_absence =
-                row.expected.unwrap().first <= issued(&lab, 0..200).last().unwrap();
+                row.expected.unwrap().first <= issued(&lab, 0..200).last().unwrap().0;
             assert_eq!(claims_absence, row.symbol == BTC, "{row:?}");
         }
         assert_eq!(site.shared.hot.lost(source(SOL).venue), 0);

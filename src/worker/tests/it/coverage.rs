@@ -3,6 +3,7 @@ use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::model::slo::Objective;
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::Millis;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_core::wire::{CoverageState, IdSpan, MissingTrades, SourceCoverage};
 use cryptorun_platform::disk::Disk;
 use cryptorun_worker::ingest::feed::{FeedEvent, Via};
@@ -135,7 +136,7 @@ async fn trades_missed_everywhere_are_refetched_or_marked_lost() {
     lab.run(40, &[BTC]).await;
     assert_eq!(coverage(&lab, WEST, &hot_scope(WEST), BTC).await.state, CoverageState::Unknown);
     assert!(lab.site(WEST).shared.hot.lag(&source(BTC)) > Duration::from_secs(30));
-    lab.state().venue_trades.retain(|trade| !(180..=184).contains(&trade.id));
+    lab.state().venue_trades.retain(|trade| !(180..=184).contains(&trade.id.0));
     lab.state().cut_off_regions.clear();
     lab.state().is_history_down = true;
     lab.run(120, &[BTC]).await;
@@ -201,7 +202,8 @@ pub(crate) async fn start_with_a_wrong_trade(lab: &TestWorkers) {
     [warm(), cold()].iter().for_each(|scope| lab.grant(scope, EAST));
     lab.run(69, &[BTC]).await;
     let at_us = lab.now().micros();
-    let wrong = Trade { id: 170, price: 99_999, at_us, ..lab.state().venue_trades[0].clone() };
+    let wrong =
+        Trade { id: TradeId(170), price: 99_999, at_us, ..lab.state().venue_trades[0].clone() };
     let (east, wrong) = (lab.site(EAST).shared, [FeedEvent::Trade(wrong, Via::Feed)]);
     lab.state().cut_off_regions.insert(EAST);
     east.log.append(&wrong).await.unwrap();
@@ -274,7 +276,7 @@ async fn standby_region_follows_symbols_unique_to_the_lost_region() {
     lab.grant(&hot_scope(EAST), WEST);
     lab.run(10, &[BTC, ETH, "SOL/USD"]).await;
     let west = lab.site(WEST).shared.hot;
-    assert_eq!(west.read(&source("SOL/USD"), None, 1).unwrap().last_id, Some(120));
+    assert_eq!(west.read(&source("SOL/USD"), None, 1).unwrap().last_id, Some(TradeId(120)));
     assert!(west.read(&source(ETH), None, 1).is_none(), "the third region still has it");
     lab.grant(&hot_scope(EAST), EU);
     lab.run(15, &[]).await;
@@ -286,13 +288,17 @@ async fn reopened_ledger_keeps_lost_ids_and_never_exceeds_its_log() {
     let lab = TestWorkers::start_three([BTC; 3]);
     lab.run(10, &[BTC]).await;
     let east = lab.site(EAST);
-    east.shared.hot.ledger().mark_lost(&source(BTC), &IdSet::span(50, 60));
+    east.shared.hot.ledger().mark_lost(&source(BTC), &IdSet::span(TradeId(50), TradeId(60)));
     let (btc, reopened) = (source(BTC), || Ledger::open(&east.disk, &east.shared.log).unwrap());
     assert!(reopened().received(&btc).is_empty(), "a saved ledger is not extended from the log");
     east.disk.remove("coverage.json".as_ref()).unwrap();
-    assert_eq!(reopened().received(&btc), IdSet::span(101, 110), "without a file, from the log");
+    assert_eq!(
+        reopened().received(&btc),
+        IdSet::span(TradeId(101), TradeId(110)),
+        "without a file, from the log"
+    );
     east.shared.hot.ledger().save(&east.disk).unwrap();
-    assert_eq!(reopened().lost(&btc), IdSet::span(50, 60));
+    assert_eq!(reopened().lost(&btc), IdSet::span(TradeId(50), TradeId(60)));
     let empty_log = TestWorkers::new().open(EAST, BTC).shared.log;
     assert!(Ledger::open(&east.disk, &empty_log).unwrap().received(&source(BTC)).is_empty());
 }

@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use axum::http::Method;
 use cryptorun_core::model::config::market::{Assignment, Listing, Market};
 use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_fanout::{Broker, BrokerError, BrokerMessage};
 use cryptorun_platform::identity::{IdentityClass, SpiffeId};
 use cryptorun_platform::random::{Random, SeededRandom};
@@ -156,7 +157,7 @@ impl Deployment {
                 let (source, id, at_us) = (source(symbol), 101 + second, lab.now().micros());
                 let trade = Trade {
                     source,
-                    id,
+                    id: TradeId(id),
                     at_us,
                     price,
                     qty: 5,

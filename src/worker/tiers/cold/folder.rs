@@ -548,6 +548,7 @@ mod tests {
     use cryptorun_archive::delta::checkpoint;
     use cryptorun_archive::delta::version::Version;
     use cryptorun_archive::tables::trades::{self, Taker};
+    use cryptorun_core::types::trade_id::TradeId;
     use cryptorun_platform::clock::SystemClock;
     use cryptorun_platform::disk::{CrashSurvival, DiskFault, SimDisk};
 
@@ -762,17 +763,18 @@ mod tests {
                     venue,
                     symbol,
                     id,
-                    at_us: Micros(id),
+                    at_us: Micros(id.0),
                     price,
                     quantity,
                     taker: Taker::Buy,
                 };
                 let bytes = trades::write(&[trade]).unwrap();
-                let file = DataFile { first_us: Micros(id), last_us: Micros(id), ..file(&bytes) };
+                let file =
+                    DataFile { first_us: Micros(id.0), last_us: Micros(id.0), ..file(&bytes) };
                 folder.put("trades", &file, &bytes).unwrap();
                 file
             };
-            let files = [3, 1, 2].map(made);
+            let files = [3, 1, 2].map(TradeId).map(made);
             let merged = folder.merge("trades", &files, &|| false).unwrap();
             assert_eq!((merged.rows, merged.first_us.0, merged.last_us.0), (3, 1, 3));
             let bytes = folder.read("trades", &merged.path(), 0, usize::MAX).unwrap();

@@ -3,10 +3,11 @@
 //! The holder resumes after the table's last period for each pair. A period in which the holder had no verified value
 //! has no row.
 
-use crate::ingest::model::{BookLevel, IdRange, Quote, Source};
+use crate::ingest::model::{BookLevel, Quote, Source};
+use crate::ingest::range_set::RangeSet;
+use crate::ingest::range_set::Span;
 use crate::supervisor::{Job, job};
 use crate::tiers::cold::to_table_scale;
-use crate::tiers::cold::versions::IdsBySource;
 use crate::tiers::context::TierContext;
 use crate::tiers::hot::samples::{RecentSamples, Sample};
 use crate::tiers::sources::ScopeSources;
@@ -23,6 +24,9 @@ use std::time::Duration;
 
 /// The maximum number of one pair's samples per version. The rest goes into later versions.
 const SAMPLES_PER_VERSION_MAX: usize = 600;
+
+/// The numbers of the periods that a table covers, by pair.
+pub type PeriodsByPair = BTreeMap<String, RangeSet<u64>>;
 
 /// A sample that has its own table.
 pub trait TableSample: Sample + 'static {
@@ -123,26 +127,26 @@ impl<T: TableSample> SampleCursor<T> {
     }
 
     /// Continues after the periods that the table covers.
-    pub fn resume(&mut self, covered: &IdsBySource) {
+    pub fn resume(&mut self, covered: &PeriodsByPair) {
         let last = covered.iter().filter_map(|(pair, known)| Some((pair.clone(), known.last()?)));
         self.last_period_by_pair = last.collect();
     }
 
     /// Returns the new rows in table order, and the periods that they cover for each pair. Samples after `now` are left
     /// out, because one row with a future time would block all rows before that time.
-    pub fn take(&mut self, now: WallTime) -> Option<(Vec<T::Row>, IdsBySource)> {
-        let (mut rows, mut gained) = (Vec::new(), IdsBySource::new());
+    pub fn take(&mut self, now: WallTime) -> Option<(Vec<T::Row>, PeriodsByPair)> {
+        let (mut rows, mut gained) = (Vec::new(), PeriodsByPair::new());
         let sources = kept_sources::<T>(&self.sources);
         let mut sources: Vec<&Source> = sources.iter().collect();
         sources.sort_by_key(|source| (source.venue.as_str(), &source.symbol));
         for source in sources {
             let pair = source.to_string();
             let before = self.last_period_by_pair.get(&pair).copied();
-            let due = IdRange { first: before.map_or(0, |it| it + 1), last: now.0 / T::PERIOD_MS };
+            let due = Span { first: before.map_or(0, |it| it + 1), last: now.0 / T::PERIOD_MS };
             let new = self.recent.within(source, due, SAMPLES_PER_VERSION_MAX);
             let (Some((first, _)), Some((last, _))) = (new.first(), new.last()) else { continue };
             // Record one range even across periods without a sample, because gaps are never filled later.
-            let periods = IdRange { first: before.unwrap_or(*first), last: *last };
+            let periods = Span { first: before.unwrap_or(*first), last: *last };
             gained.entry(pair.clone()).or_default().insert_range(periods);
             self.last_period_by_pair.insert(pair, *last);
             let to_row = |(period, value): (u64, T)| {

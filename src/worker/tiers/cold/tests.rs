@@ -46,6 +46,7 @@ use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::Platform;
 use cryptorun_platform::clock::{Clock as _, ManualClock};
 use cryptorun_platform::disk::SimDisk;
@@ -266,9 +267,10 @@ impl Site {
             price_scale,
             qty_scale,
             taker,
-            at_us: Micros(1_766_015_990_000_000 + id * 1_000_000),
+            at_us: Micros(1_766_015_990_000_000 + id.0 * 1_000_000),
         };
-        let events: Vec<_> = ids.map(|id| FeedEvent::Trade(trade(id), Via::Feed)).collect();
+        let events: Vec<_> =
+            ids.map(|id| FeedEvent::Trade(trade(TradeId(id)), Via::Feed)).collect();
         self.event_log.append(&events).await.unwrap();
     }
 
@@ -322,7 +324,7 @@ impl Site {
             let trades = self.cold.read_trades(TRADES, &file).await.unwrap();
             ids.extend(trades.iter().map(|trade| trade.id));
         }
-        ids
+        ids.into_iter().map(u64::from).collect()
     }
 
     fn files(&self) -> Vec<PathBuf> {

@@ -8,6 +8,7 @@ mod recovery;
 mod regions;
 
 pub use files::{RetainedRange, TableFile};
+pub(super) use ids::ranges;
 pub use import_ledger::{BreakDecisions, ImportRecord, SourceChanges};
 pub use imports::{IMPORTED_MINUTES, IdsBySource, MinutesBySource, STALE_MINUTES, cast_sets};
 
@@ -314,7 +315,7 @@ fn add_ids(
         if released.is_some() { ids.remove_range(range) } else { ids.insert_range(range) }
     });
     let bytes: Vec<u8> =
-        ids.ranges().flat_map(|ids| [ids.first, ids.last]).flat_map(u64::to_le_bytes).collect();
+        ids.ranges().flat_map(|ids| [ids.first.0, ids.last.0]).flat_map(u64::to_le_bytes).collect();
     tx.prepare_cached(&format!(
         "INSERT OR REPLACE INTO {prefix}ids (seq, name, source, ids) VALUES (?1, ?2, ?3, ?4)"
     ))?
@@ -329,9 +330,10 @@ fn read_u64_column(row: &Row<'_>, column: usize) -> rusqlite::Result<u64> {
 
 fn decode_ids(bytes: &[u8]) -> impl Iterator<Item = IdRange> + '_ {
     let number = |bytes: &[u8]| bytes.try_into().map(u64::from_le_bytes).unwrap_or_default();
-    bytes
-        .chunks_exact(16)
-        .map(move |pair| IdRange { first: number(&pair[..8]), last: number(&pair[8..]) })
+    bytes.chunks_exact(16).map(move |pair| IdRange {
+        first: number(&pair[..8]).into(),
+        last: number(&pair[8..]).into(),
+    })
 }
 
 impl SqliteStore<VersionTable> {
@@ -435,6 +437,7 @@ pub(crate) mod tests {
     use cryptorun_archive::delta::version::{DataFile, TableSettings};
     use cryptorun_core::types::market_time::Micros;
     use cryptorun_core::types::token::Token;
+    use cryptorun_core::types::trade_id::TradeId;
     use cryptorun_core::wire::IdSpan;
 
     const TOKEN: Token = Token { incarnation: 0, epoch: 1 };
@@ -524,7 +527,7 @@ pub(crate) mod tests {
     #[test]
     fn ids_match_versions_after_merging_old_rows_and_rollback() {
         let mut store = store_with(&chain(70));
-        assert_eq!(spans(&store), [IdRange { first: 0, last: 699 }]);
+        assert_eq!(spans(&store), [IdRange { first: TradeId::ZERO, last: TradeId(699) }]);
         // Ids that can no longer be rolled back are merged into one row.
         let tx = store.connection().unchecked_transaction().unwrap();
         VersionTable::discard_undo(&tx, 50).unwrap();
@@ -535,7 +538,7 @@ pub(crate) mod tests {
         assert_eq!((count("= 0"), count("> 0")), (1, 20));
         tx.commit().unwrap();
         store.roll_back(60).unwrap();
-        assert_eq!(spans(&store), [IdRange { first: 0, last: 599 }]);
+        assert_eq!(spans(&store), [IdRange { first: TradeId::ZERO, last: TradeId(599) }]);
         assert_eq!(store.last("trades").unwrap().unwrap().version.number, 59);
         assert_eq!(store.versions("trades", 10, 12, 9).unwrap().len(), 2, "10 and 11");
     }

@@ -38,6 +38,7 @@ use crate::tiers::cold::rollup::Rollup;
 use crate::tiers::cold::samples::SampleCursors;
 use crate::tiers::cold::scope::ColdScope;
 use crate::tiers::cold::versions::MinutesBySource;
+use crate::tiers::cold::versions::ranges;
 use crate::tiers::cold::versions::{IdsBySource, SharedVersionStore, VersionEntry, VersionStore};
 use crate::tiers::cold::{EXTERNAL, PARQUET_TABLES, TRADES, TRADES_CSV, to_table_trade};
 use crate::tiers::coverage::{StoredIds, to_id_span};
@@ -55,6 +56,7 @@ use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::clock::Clock;
 use cryptorun_platform::segments::LogOffset;
 use files::{write_daily_files, write_partitions, write_trades};
@@ -113,7 +115,7 @@ struct WriterState {
     /// The ids of the rows that were added by imports, by source.
     imported_ids: IdsBySource,
     /// Live trades that have the same id as an imported row. Each is written after that row is removed.
-    trades_replacing_imports: BTreeMap<(String, u64), TableTrade>,
+    trades_replacing_imports: BTreeMap<(String, TradeId), TableTrade>,
     removal: Option<Removal>,
     /// Whether an import batch has arrived since the last version of live trades.
     is_importing: bool,
@@ -121,7 +123,7 @@ struct WriterState {
     /// trades has been written after them.
     merged_imports: Option<VecDeque<ForkedVersion>>,
     /// The id and time of the last trade in the latest import batch, by source.
-    last_imported: BTreeMap<String, (u64, Micros)>,
+    last_imported: BTreeMap<String, (TradeId, Micros)>,
     /// Minutes near imported trades whose candles came from the warm tier without those trades, and must be rebuilt.
     boundary_minutes: MinutesBySource,
 }
@@ -146,7 +148,7 @@ impl WriterState {
                 *ids = ids.without(released);
             }
         }
-        let is_free = |(source, id): &(String, u64), _: &mut _| contains(released, source, *id);
+        let is_free = |(source, id): &(String, TradeId), _: &mut _| contains(released, source, *id);
         for ((source, _), trade) in
             self.trades_replacing_imports.extract_if(.., is_free).collect::<Vec<_>>()
         {
@@ -305,7 +307,7 @@ impl TableWriter {
             // time-based ids (given to rows without a trade id) that it adds again.
             let mut changed = ids.clone();
             for (source, released) in note.released() {
-                let released = released.iter().map(|it| IdRange { first: it.first, last: it.last });
+                let released = ranges(released);
                 changed.entry(source.clone()).or_default().insert_all(&released.collect());
             }
             disowned = to_id_spans(ownership.owned_among(&changed));

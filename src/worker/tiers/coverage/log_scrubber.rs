@@ -8,6 +8,7 @@ use crate::storage::findings::StoredPart;
 use crate::storage::scrub_pace::{LOCAL_SCRUB_EVERY, ScrubKey, ScrubPass};
 use crate::supervisor::BackgroundTask;
 use crate::tiers::ledger::Ledger;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::segments::LogOffset;
 use cryptorun_platform::{Platform, boxed};
 use std::sync::Arc;
@@ -98,7 +99,9 @@ impl EventLogScrubber {
             sleep(READ_PAUSE).await;
         }
         for (source, last) in self.run_blocking(EventLog::retained_after_ids).await? {
-            absent.entry(source).and_modify(|ids| *ids = ids.without(&IdSet::span(0, last)));
+            absent
+                .entry(source)
+                .and_modify(|ids| *ids = ids.without(&IdSet::span(TradeId::ZERO, last)));
         }
         Ok(absent)
     }

@@ -172,7 +172,7 @@ impl<'a> Repair<'a> {
                 .with_repairer(source, |it| it.on_searched(tracker.now(), ids, have_all_responded));
             if let Some((first, last)) = lost.first().zip(lost.last()) {
                 let (scope, trades) = (self.scope, lost.count());
-                tracing::error!(%scope, %source, trades, first, last, "trades are lost: no region and no venue has them");
+                tracing::error!(%scope, %source, trades, %first, %last, "trades are lost: no region and no venue has them");
                 ledger.mark_lost(source, &lost);
                 config.hot.count_lost(source.venue, trades);
                 tracker.exchange_now.notify_one();

@@ -7,6 +7,7 @@ use crate::ingest::ids::{IdSet, SourceIds};
 use crate::ingest::model::{IdRange, Source, Trade};
 use crate::run_blocking;
 use crate::storage::event_log::{EventLog, EventLogError};
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::segments::LogOffset;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -24,7 +25,7 @@ pub struct CatchUpCursor {
 
 impl HotTier {
     /// Returns a cursor that starts at the oldest of the given `(source, id)` trades.
-    pub(super) fn catch_up_cursor(&self, lacking: &[(Source, u64)]) -> Option<CatchUpCursor> {
+    pub(super) fn catch_up_cursor(&self, lacking: &[(Source, TradeId)]) -> Option<CatchUpCursor> {
         let log = self.log.as_ref()?;
         let at = lacking.iter().map(|(source, id)| log.start_offset_for(source, *id)).min()?;
         Some(CatchUpCursor { at, until: log.status().end })
@@ -49,7 +50,7 @@ impl HotTier {
     pub(super) async fn read_evicted(
         &self,
         source: &Source,
-        after: u64,
+        after: TradeId,
         limit: usize,
     ) -> Result<Vec<ReceivedTrade>, EventLogError> {
         let ids = self.recent().evicted_after(source, after).filter(|_| limit > 0);
@@ -76,7 +77,7 @@ impl HotTier {
     }
 
     /// Returns, by source, the last id in deleted segments, if segments were deleted since the last call.
-    pub(crate) async fn take_newly_deleted_ids(&self) -> Option<BTreeMap<Source, u64>> {
+    pub(crate) async fn take_newly_deleted_ids(&self) -> Option<BTreeMap<Source, TradeId>> {
         let first = self.log.as_ref()?.first_segment();
         if self.first_segment.swap(first, Ordering::Relaxed) == first {
             return None;
@@ -85,8 +86,8 @@ impl HotTier {
     }
 
     /// Returns the id after which a source's trades still wait for their sync.
-    pub(crate) fn last_durable_id(&self, source: &Source) -> u64 {
-        self.log.as_ref().and_then(|log| log.last_durable_id(source)).unwrap_or(u64::MAX)
+    pub(crate) fn last_durable_id(&self, source: &Source) -> TradeId {
+        self.log.as_ref().and_then(|log| log.last_durable_id(source)).unwrap_or(TradeId::MAX)
     }
 
     pub(super) async fn with_log<T: Send + 'static>(

@@ -2,6 +2,7 @@
 
 use super::message::LinkState;
 use crate::ingest::model::IdRange;
+use cryptorun_core::types::trade_id::TradeId;
 
 /// Newly received id ranges, keyed and sorted by the source's index in the last `State` message.
 pub type GainedIds = Vec<(u16, Vec<IdRange>)>;
@@ -16,11 +17,11 @@ const CODE_RANGES: u64 = 3;
 
 /// The last announced id by source index. Both ends of a link keep identical copies.
 #[derive(Default)]
-pub struct LastIds(Vec<u64>);
+pub struct LastIds(Vec<TradeId>);
 
 impl LastIds {
     pub fn of(state: &LinkState) -> Self {
-        let last = |ids: &[IdRange]| ids.last().map_or(0, |range| range.last);
+        let last = |ids: &[IdRange]| ids.last().map_or(TradeId::ZERO, |range| range.last);
         Self(state.sources.iter().map(|held| last(&held.ids)).collect())
     }
 
@@ -32,15 +33,15 @@ impl LastIds {
             next_index = u64::from(index) + 1;
             if let [IdRange { first, last }] = &ranges[..]
                 && end.checked_add(1) == Some(*first)
-                && last - first < CODE_RANGES
+                && *last - *first < CODE_RANGES
             {
-                deltas.push(header + last - first);
+                deltas.push(header + (*last - *first));
                 *end = *last;
                 continue;
             }
             deltas.extend([header + CODE_RANGES, ranges.len() as u64]);
             for IdRange { first, last } in ranges {
-                let step = first.wrapping_sub(end.wrapping_add(1)).cast_signed();
+                let step = first.0.wrapping_sub(end.wrapping_add(1).0).cast_signed();
                 deltas.extend([zigzag(step), last - first]);
                 *end = last;
             }
@@ -95,7 +96,7 @@ mod tests {
 
     fn codec_pair(lasts: &[u64]) -> [LastIds; 2] {
         let held = |last: &u64| {
-            let ids = vec![IdRange { first: 0, last: *last }];
+            let ids = vec![IdRange { first: TradeId::ZERO, last: TradeId(*last) }];
             SourceState { source: source(), ids }
         };
         let state = LinkState { sources: lasts.iter().map(held).collect(), ..LinkState::default() };
@@ -105,7 +106,7 @@ mod tests {
     #[test]
     fn consecutive_ids_take_one_byte_per_source() {
         let [mut here, _] = codec_pair(&[70_000_000; 200]);
-        let next = IdRange { first: 70_000_001, last: 70_000_003 };
+        let next = IdRange { first: TradeId(70_000_001), last: TradeId(70_000_003) };
         let deltas = here.encode((0..200).map(|index| (index, vec![next])).collect());
         let bytes = encode(&LinkMessage::Have(deltas)).len();
         assert!(bytes <= 200 + 4, "{bytes}");
@@ -118,7 +119,7 @@ mod tests {
         ) {
             let [mut here, mut there] = codec_pair(&[5, u64::MAX, 0]);
             for (index, first, more) in announced {
-                let range = IdRange { first, last: first.saturating_add(more) };
+                let range = IdRange { first: TradeId(first), last: TradeId(first.saturating_add(more)) };
                 let gains = vec![(index, vec![range, range])];
                 let deltas = here.encode(gains.clone());
                 prop_assert_eq!(there.decode(deltas), gains);

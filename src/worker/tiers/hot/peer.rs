@@ -6,6 +6,7 @@ use super::recent::RecentTrades;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source, Trade};
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::clock::BootTime;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -31,8 +32,11 @@ impl PeerProgress {
         let peer_ids = state.sources.iter().map(|held| {
             let mut ids: IdSet = held.ids.iter().copied().collect();
             if ids.is_empty() {
-                let last = recent.received_ids(&held.source).last().map_or(0, |range| range.last);
-                ids.insert_range(IdRange { first: 0, last });
+                let last = recent
+                    .received_ids(&held.source)
+                    .last()
+                    .map_or(TradeId::ZERO, |range| range.last);
+                ids.insert_range(IdRange { first: TradeId::ZERO, last });
             }
             (held.source.clone(), ids)
         });

@@ -5,6 +5,7 @@ use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source, Trade};
 use crate::ingest::sequence::ResumePoint;
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::clock::BootTime;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -36,7 +37,7 @@ struct SourceIndex {
     /// The received ids that are no longer in memory.
     evicted: IdSet,
     /// The offset of each buffered trade, by id.
-    offsets: BTreeMap<u64, u64>,
+    offsets: BTreeMap<TradeId, u64>,
     watermark_us: Micros,
 }
 
@@ -45,7 +46,7 @@ impl RecentTrades {
     /// evicted from memory.
     pub fn new(resume: BTreeMap<Source, ResumePoint>) -> Self {
         let stream = |(source, resume): (Source, ResumePoint)| {
-            let mut ids = IdSet::span(0, resume.last.id);
+            let mut ids = IdSet::span(TradeId::ZERO, resume.last.id);
             resume.missing.iter().for_each(|missing| ids.remove_range(missing.ids));
             (source, SourceIndex { evicted: ids.clone(), ids, ..SourceIndex::default() })
         };
@@ -100,7 +101,7 @@ impl RecentTrades {
     /// trade of the source are not expected, because regions start at different trades.
     pub fn missing(&self, source: &Source, ids: IdRange) -> Vec<IdRange> {
         let Some(stream) = self.streams.get(source) else { return Vec::new() };
-        let first = stream.ids.first().unwrap_or(0).max(ids.first);
+        let first = stream.ids.first().unwrap_or(TradeId::ZERO).max(ids.first);
         if first > ids.last {
             return Vec::new();
         }
@@ -108,7 +109,7 @@ impl RecentTrades {
     }
 
     /// Returns a trade's offset, if the trade is in memory.
-    pub fn offset(&self, source: &Source, id: u64) -> Option<u64> {
+    pub fn offset(&self, source: &Source, id: TradeId) -> Option<u64> {
         self.streams.get(source)?.offsets.get(&id).copied()
     }
 
@@ -117,7 +118,7 @@ impl RecentTrades {
     }
 
     /// Returns the highest id of a source that had arrived by `then`.
-    pub fn last_before(&self, source: &Source, then: BootTime) -> Option<u64> {
+    pub fn last_before(&self, source: &Source, then: BootTime) -> Option<TradeId> {
         let stream = self.streams.get(source)?;
         let was_here = |at: &u64| self.get(*at).is_some_and(|received| received.at <= then);
         let in_memory = stream.offsets.iter().rev().find(|(_, at)| was_here(at));
@@ -148,9 +149,9 @@ impl RecentTrades {
     }
 
     /// Returns a source's evicted ids above `after`, if any.
-    pub fn evicted_after(&self, source: &Source, after: u64) -> Option<IdSet> {
+    pub fn evicted_after(&self, source: &Source, after: TradeId) -> Option<IdSet> {
         let mut evicted = self.streams.get(source)?.evicted.clone();
-        evicted.remove_range(IdRange { first: 0, last: after });
+        evicted.remove_range(IdRange { first: TradeId::ZERO, last: after });
         (!evicted.is_empty()).then_some(evicted)
     }
 
@@ -159,7 +160,7 @@ impl RecentTrades {
     }
 
     /// Returns a view of a source's buffered trades. The caller adds the missing ids from the ledger.
-    pub fn read(&self, source: &Source, after: Option<u64>, limit: usize) -> StreamView {
+    pub fn read(&self, source: &Source, after: Option<TradeId>, limit: usize) -> StreamView {
         let never_traded = SourceIndex::default();
         let stream = self.streams.get(source).unwrap_or(&never_traded);
         let get = |offset: &u64| self.get(*offset).cloned();

@@ -14,6 +14,7 @@ use crate::ingest::model::{IdRange, Source, Trade};
 use cryptorun_core::model::trade_comparison::ComparedTrades;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::lock;
 use cryptorun_platform::net::Duplex;
@@ -196,7 +197,7 @@ impl HotTier {
         let sources = self.current_sources();
         let recent = self.recent();
         let span = |source: &Source| {
-            let first = deleted.get(source).map_or(0, |last| last.saturating_add(1));
+            let first = deleted.get(source).map_or(TradeId::ZERO, |last| last.saturating_add(1));
             let last = recent.last_before(source, then)?;
             (first <= last).then(|| (source.clone(), IdRange { first, last }))
         };

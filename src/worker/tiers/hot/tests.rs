@@ -39,7 +39,16 @@ fn quote(bid: i64) -> Quote {
 pub(super) fn trade(id: u64) -> Trade {
     let (price_scale, qty_scale, at_us) = (1, 8, id * 10_000);
     let (price, qty, taker) = (1000, 5, Side::Buy);
-    Trade { source: source(), id, price, qty, price_scale, qty_scale, taker, at_us: Micros(at_us) }
+    Trade {
+        source: source(),
+        id: TradeId(id),
+        price,
+        qty,
+        price_scale,
+        qty_scale,
+        taker,
+        at_us: Micros(at_us),
+    }
 }
 
 struct Site {
@@ -112,7 +121,7 @@ fn site(clock: &Arc<TokioClock>, region: &str, home: Option<&str>, log: Option<&
         while let Some(RegionUpdate { via, update }) = updates_rx.recv().await {
             match update {
                 Update::Trades(trades) | Update::Corrected(trades) => {
-                    ids.lock().unwrap().extend(trades.iter().map(|trade| trade.id));
+                    ids.lock().unwrap().extend(trades.iter().map(|trade| trade.id.0));
                     let event = |trade| FeedEvent::Trade(trade, via.clone());
                     stored.on_stored(&trades.into_iter().map(event).collect::<Vec<_>>());
                 }
@@ -232,7 +241,7 @@ async fn region_without_a_feed_gets_trades_and_watermarks_immediately() {
         let at_us = id * 10_000;
         east.hot.on_stored(&[FeedEvent::Watermark { source: source(), at_us: Micros(at_us) }]);
         tokio::time::sleep(Duration::from_millis(10)).await;
-        assert_eq!(west.view().last_id, Some(id), "the nearest does not wait");
+        assert_eq!(west.view().last_id, Some(TradeId(id)), "the nearest does not wait");
     }
     assert_eq!(west.view().trades.len(), 500);
     assert!(west.view().trades.iter().all(|heard| heard.via == Via::Region("us-east-1".into())));
@@ -382,8 +391,11 @@ async fn unreadable_event_log_fails_a_read_of_evicted_trades() {
     let log = log_on(disk.clone(), 600).await;
     let east = site(&new_clock(), "us-east-1", None, Some(&log));
     disk.crash(cryptorun_platform::disk::CrashSurvival::Everything);
-    assert!(east.hot.read_with_evicted(&source(), 0, 600).await.is_err());
-    assert_eq!(east.hot.read_with_evicted(&source(), 598, 5).await.unwrap().trades.len(), 2);
+    assert!(east.hot.read_with_evicted(&source(), TradeId::ZERO, 600).await.is_err());
+    assert_eq!(
+        east.hot.read_with_evicted(&source(), TradeId(598), 5).await.unwrap().trades.len(),
+        2
+    );
 }
 
 #[tokio::test]
@@ -396,17 +408,17 @@ async fn evicted_trades_are_read_from_the_event_log() {
         let view = east.hot.read_with_evicted(&source(), after, limit).await.unwrap();
         view.trades.iter().map(|received| received.trade.id).collect::<Vec<_>>()
     };
-    assert_eq!(ids(0, 5).await, [1, 2, 3, 4, 5]);
-    assert!(ids(0, 0).await.is_empty());
-    assert_eq!(ids(99, 600).await, (100..=600).collect::<Vec<_>>());
-    assert_eq!(ids(598, 5).await, [599, 600]);
+    assert_eq!(ids(TradeId::ZERO, 5).await, [1, 2, 3, 4, 5]);
+    assert!(ids(TradeId::ZERO, 0).await.is_empty());
+    assert_eq!(ids(TradeId(99), 600).await, (100..=600).collect::<Vec<_>>());
+    assert_eq!(ids(TradeId(598), 5).await, [599, 600]);
 }
 
 #[test]
 fn messages_round_trip_and_malformed_ones_are_rejected() {
     use super::message::LinkMessage;
     use crate::storage::codec::{decode, encode};
-    let ids = vec![IdRange { first: 0, last: 70_000_000 }];
+    let ids = vec![IdRange { first: TradeId::ZERO, last: TradeId(70_000_000) }];
     let sources = vec![SourceState { source: source(), ids }];
     let state = LinkState { after_ms: 110, sources };
     for message in [

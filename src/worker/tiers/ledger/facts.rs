@@ -8,6 +8,7 @@ use crate::ingest::sequence::TradeIdAndTime;
 use crate::ingest::series;
 use cryptorun_archive::breaks::{BreakCause, Interruption};
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 use serde::{Deserialize, Serialize};
 
 const INTERRUPTIONS_MAX: usize = 64;
@@ -104,14 +105,15 @@ impl SourceVenueFacts {
     /// Returns whether a trade happened after the venue restarted its numbering, but has an id of the old numbering.
     /// This happens when a worker starts with an empty event log and cannot learn of the restart from another region.
     pub fn is_misnumbered(&self, trade: TradeIdAndTime) -> bool {
-        self.series
-            .is_some_and(|first| trade.id < series::offset(first.id) && trade.at_us >= first.at_us)
+        self.series.is_some_and(|first| {
+            trade.id.0 < series::offset(first.id) && trade.at_us >= first.at_us
+        })
     }
 
     /// If `trade` is the first after a restart of the venue's numbering, returns that restart and the ids that it
     /// skipped, in case a crash lost the feed's own record of them. `last` is the highest id received before. The id
     /// after `last` still counts as missing until another region or the venue settles whether it exists.
-    pub fn facts_implied_by_trade(&self, last: Option<u64>, trade: &Trade) -> Vec<Fact> {
+    pub fn facts_implied_by_trade(&self, last: Option<TradeId>, trade: &Trade) -> Vec<Fact> {
         let known = self.series.map(|first| first.id).max(last).map(series::offset);
         let is_later_series = Some(series::offset(trade.id)) > known;
         let Some(last) = last.filter(|_| is_later_series) else { return Vec::new() };

@@ -6,6 +6,7 @@ use crate::scope::conflict::Conflict;
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::trade_id::TradeId;
 use serde::{Deserialize, Serialize};
 
 /// The sources that one worker follows, and the trade ids that it holds.
@@ -26,5 +27,5 @@ pub(crate) struct SourceSummary {
     pub available: IdSet,
     pub lost: IdSet,
     /// Id and time of the first and the last trade known to the sender.
-    pub ends: Option<((u64, Micros), (u64, Micros))>,
+    pub ends: Option<((TradeId, Micros), (TradeId, Micros))>,
 }

@@ -4,17 +4,20 @@ use cryptorun_core::types::quality::UnprovenReason;
 const NOW: WallTime = WallTime(1_000);
 
 fn ids(ranges: &[(u64, u64)]) -> IdSet {
-    ranges.iter().map(|(first, last)| IdRange { first: *first, last: *last }).collect()
+    ranges
+        .iter()
+        .map(|(first, last)| IdRange { first: TradeId(*first), last: TradeId(*last) })
+        .collect()
 }
 
 /// Returns an `IdEvidence` in which the time of each trade, in milliseconds, equals its id.
 fn evidence(venue_latest: Option<(u64, u64)>) -> IdEvidence {
     let venue_latest = venue_latest.map(|(id, ms)| Latest {
-        last_id: Some(id),
+        last_id: Some(TradeId(id)),
         to_us: Micros(ms * 1000),
         is_halted: false,
     });
-    let times_us = [10, 20, 30, 40].map(|id| (id, Micros(id * 1000))).into();
+    let times_us = [10, 20, 30, 40].map(|id| (TradeId(id), Micros(id * 1000))).into();
     IdEvidence { venue_latest, times_us, ..IdEvidence::default() }
 }
 
@@ -45,13 +48,13 @@ fn first_stored_trades_replace_the_initial_time_of_a_proof() {
     };
     assert_eq!(extended(None, &[]), 900);
     assert_eq!(extended(None, &[(10, 20)]), 20);
-    assert_eq!(extended(Some(20), &[(10, 20)]), 900);
+    assert_eq!(extended(Some(TradeId(20)), &[(10, 20)]), 900);
 }
 
 #[test]
 fn proof_without_an_id_ends_at_the_newest_held_trade() {
     let before = SourceProof { proven_to: WallTime(900), ..SourceProof::default() };
-    let newest = Some(TradeIdAndTime { id: 3, at_us: Micros(3_000) });
+    let newest = Some(TradeIdAndTime { id: TradeId(3), at_us: Micros(3_000) });
     let proof = evidence(None).extend_proof(before, &ids(&[(1, 3)]), newest, NOW);
     assert_eq!((proof.last_id, proof.proven_to), (None, WallTime(3)));
 }
@@ -64,7 +67,7 @@ fn gaps_in_imported_history_do_not_stop_a_proof() {
 #[test]
 fn candle_is_complete_only_with_both_adjacent_trades_or_a_confirmed_end() {
     let complete = |held: &[(u64, u64)], not_issued: &[(u64, u64)], proven_to| {
-        let candle = IdRange { first: 10, last: 20 };
+        let candle = IdRange { first: TradeId(10), last: TradeId(20) };
         is_complete(candle, Micros(60_000), &ids(held), &ids(not_issued), WallTime(proven_to))
     };
     assert!(complete(&[(9, 21)], &[], 0) && complete(&[(9, 20)], &[], 60));

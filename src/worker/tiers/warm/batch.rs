@@ -13,6 +13,7 @@ use crate::storage::fenced_log::record::{
 use crate::tiers::warm::candle::{Candle, CandleState};
 use cryptorun_client::session::state::ClockState;
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 
 /// Maximum ranges of missing ids encoded per candle. A working feed never comes close.
 const HOLES_MAX: usize = 65_535;
@@ -89,14 +90,14 @@ fn write_row(out: &mut Vec<u8>, row: &Candle) {
     for sum in [row.volume, row.quote_volume] {
         out.extend(sum.to_le_bytes());
     }
-    for count in [row.trades, row.first_trade_id, row.last_trade_id] {
+    for count in [row.trades, row.first_trade_id.0, row.last_trade_id.0] {
         out.extend(count.to_le_bytes());
     }
     let holes = &row.holes[..row.holes.len().min(HOLES_MAX)];
     out.extend(u16::try_from(holes.len()).unwrap_or(0).to_le_bytes());
     for hole in holes {
-        out.extend(hole.first.to_le_bytes());
-        out.extend(hole.last.to_le_bytes());
+        out.extend(hole.first.0.to_le_bytes());
+        out.extend(hole.last.0.to_le_bytes());
     }
     let clock = match row.clock {
         ClockState::Ok => 0,
@@ -144,10 +145,13 @@ fn read_row(reader: &mut FieldReader<'_>) -> Result<Candle, RecordError> {
     let mut sum = || Ok(i128::from_le_bytes(reader.array("volume")?));
     let (volume, quote_volume) = (sum()?, sum()?);
     let (trades, first_trade_id, last_trade_id) =
-        (reader.u64("trades")?, reader.u64("ids")?, reader.u64("ids")?);
+        (reader.u64("trades")?, TradeId(reader.u64("ids")?), TradeId(reader.u64("ids")?));
     let mut holes = Vec::new();
     for _ in 0..u16::from_le_bytes(reader.array("holes")?) {
-        holes.push(IdRange { first: reader.u64("holes")?, last: reader.u64("holes")? });
+        holes.push(IdRange {
+            first: TradeId(reader.u64("holes")?),
+            last: TradeId(reader.u64("holes")?),
+        });
     }
     let flags = reader.u8("completeness")?;
     let complete = flags & 1 == 1;
@@ -215,9 +219,12 @@ pub(crate) mod tests {
             quote_volume: 10_000,
             taker_buy_volume: None,
             trades: 2,
-            first_trade_id: minute * 10,
-            last_trade_id: minute * 10 + 2,
-            holes: vec![IdRange { first: minute * 10 + 1, last: minute * 10 + 1 }],
+            first_trade_id: TradeId(minute * 10),
+            last_trade_id: TradeId(minute * 10 + 2),
+            holes: vec![IdRange {
+                first: TradeId(minute * 10 + 1),
+                last: TradeId(minute * 10 + 1),
+            }],
             complete: false,
             clock: ClockState::Ok,
             state: CandleState::Open,

@@ -20,6 +20,7 @@ use crate::tiers::quality;
 use cryptorun_client::session::state::ClockState;
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::trade_id::TradeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -55,8 +56,8 @@ pub struct Candle {
     /// cluster version 5.
     pub taker_buy_volume: Option<i128>,
     pub trades: u64,
-    pub first_trade_id: u64,
-    pub last_trade_id: u64,
+    pub first_trade_id: TradeId,
+    pub last_trade_id: TradeId,
     /// Ids between first and last that are not in this candle, ascending.
     pub holes: Vec<IdRange>,
     /// Whether the candle has every trade of its interval; see [`quality::is_complete`].
@@ -101,7 +102,7 @@ pub enum ApplyOutcome {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
     #[error("trade {id} of {source_name} does not fit its candle's numbers")]
-    Overflow { source_name: String, id: u64 },
+    Overflow { source_name: String, id: TradeId },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -265,7 +266,7 @@ impl Aggregator {
     pub fn seed_older_ids(&mut self, source: &Source, stored: &IdSet) {
         let Some(series) = self.series.get_mut(source) else { return };
         if let Some(before) = series.counted_ids.first().and_then(|first| first.checked_sub(1)) {
-            series.counted_ids.insert_all(&stored.within(&IdSet::span(0, before)));
+            series.counted_ids.insert_all(&stored.within(&IdSet::span(TradeId::ZERO, before)));
         }
     }
 

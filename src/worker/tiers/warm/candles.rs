@@ -16,6 +16,7 @@ use crate::tiers::warm::store::{CandleDigest, CandleStore, CandleTable};
 use cryptorun_client::session::state::ClockState;
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Position;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::spawn::Spawn;
 use cryptorun_platform::{boxed, lock};
 use std::ops::Range;
@@ -102,7 +103,8 @@ impl CandleStoreHandle {
         times: Range<Micros>,
     ) -> (Vec<Candle>, Vec<Micros>) {
         let mut held: IdSet = rows.iter().flat_map(|row| Vec::from(row.ids())).collect();
-        let (lowest, highest) = (held.first().unwrap_or(0), held.last().unwrap_or(0));
+        let (lowest, highest) =
+            (held.first().unwrap_or(TradeId::ZERO), held.last().unwrap_or(TradeId::ZERO));
         held.insert_all(not_issued);
         for row in &mut rows {
             let first = row.first_trade_id.saturating_sub(1).max(lowest);

@@ -144,13 +144,14 @@ mod tests {
     use super::*;
     use crate::ingest::model::{Side, Source, VenueId};
     use cryptorun_core::types::market_time::Micros;
+    use cryptorun_core::types::trade_id::TradeId;
     use proptest::prelude::*;
     use std::collections::BTreeSet;
 
     fn trade(id: u64) -> Trade {
         Trade {
             source: Source { venue: VenueId::Kraken, symbol: "BTC/USD".parse().unwrap() },
-            id,
+            id: TradeId(id),
             at_us: Micros(60_000_000 + id),
             price: 100 + i64::try_from(id * 7 % 13).unwrap(),
             price_scale: 1,

@@ -89,7 +89,7 @@ async fn streams_that_resume_together_each_get_their_own_trades_once() {
         let issued = state.venue_trades.iter().filter(|it| {
             symbols.contains(it.source.symbol.as_str()) && it.at_us >= Micros(since_us - 60_000_000)
         });
-        assert_eq!(sent, Vec::from_iter(issued.map(|it| (it.source.symbol.to_string(), it.id))));
+        assert_eq!(sent, Vec::from_iter(issued.map(|it| (it.source.symbol.to_string(), it.id.0))));
     };
     join_all(["BTC/USD", "ETH/USD", "BTC/USD,ETH/USD"].repeat(10).into_iter().map(read)).await;
 }

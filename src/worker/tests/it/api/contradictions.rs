@@ -11,6 +11,7 @@ use cryptorun_archive::responses::{DataCandles, DataFactors};
 use cryptorun_archive::tables::candles::CandleOrigin;
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::Quality;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_worker::ingest::model::Trade;
 use cryptorun_worker::testkit::{START_MS, WEST};
 use cryptorun_worker::tiers::cold::to_table_trade;
@@ -29,7 +30,7 @@ async fn send_candles(market: &Market, group: CandleGroup, options: &str) -> (u1
 fn recorded(market: &Market, outage: Range<u64>, first_id: u64) -> Vec<Trade> {
     let minute = |it: &Trade| Micros(it.at_us.0.wrapping_sub(NOON_US.0)).minute().0;
     let seen = market.earlier.iter().filter(|it| minute(it) < 420 && !outage.contains(&minute(it)));
-    seen.zip(first_id..).map(|(it, id)| Trade { id, ..it.clone() }).collect()
+    seen.zip(first_id..).map(|(it, id)| Trade { id: TradeId(id), ..it.clone() }).collect()
 }
 
 #[tokio::test(start_paused = true)]

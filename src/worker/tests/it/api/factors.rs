@@ -9,6 +9,7 @@ use cryptorun_archive::tables::candles::CandleOrigin;
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::Quality;
 use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_worker::ingest::model::Trade;
 use cryptorun_worker::testkit::{START_MS, WEST, source};
 
@@ -237,7 +238,7 @@ async fn factors_of_imported_trades_end_with_their_last_whole_minute() {
         (lab.state().venue_trades[0].clone(), Micros(START_MS * 1000) - 50 * Micros::HOUR);
     let trade = |id: u64| Trade {
         source: source("ADA/USD"),
-        id,
+        id: TradeId(id),
         at_us: end_us - (100 - id) * 20 * Micros::MINUTE,
         price: 1_000 + id.cast_signed(),
         ..like.clone()

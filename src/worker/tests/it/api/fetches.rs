@@ -12,6 +12,7 @@ use cryptorun_core::model::config::market::{Assignment, Listing, Market};
 use cryptorun_core::model::users::Role;
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::clock::TokioClock;
 use cryptorun_platform::net::Peer;
 use cryptorun_platform::web::Web;
@@ -418,7 +419,10 @@ async fn requested_trades_continue_under_the_next_holder() {
         .versions
         .run_query_blocking(|it| it.ids(TRADES))
         .unwrap();
-    assert_eq!(ids["kraken:XRP/USD"], cryptorun_worker::ingest::ids::IdSet::span(500, 12_344));
+    assert_eq!(
+        ids["kraken:XRP/USD"],
+        cryptorun_worker::ingest::ids::IdSet::span(TradeId(500), TradeId(12_344))
+    );
 }
 
 #[tokio::test(start_paused = true)]

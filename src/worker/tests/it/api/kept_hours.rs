@@ -6,6 +6,7 @@ use super::*;
 use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::responses::FactorRow;
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_worker::query::factors::{LatestFactors, Memberships, compute_latest};
 use cryptorun_worker::query::reads::ReadableScopes;
 use cryptorun_worker::storage::fenced_log::store::Store;
@@ -36,7 +37,7 @@ async fn only_changed_hours_are_read_again() {
     let mut trades = Vec::from_iter(
         market.earlier.iter().filter(|it| it.at_us > LIVE_US - 10 * Micros::HOUR).cloned(),
     );
-    trades.iter_mut().rev().zip((1..=100).rev()).for_each(|(trade, id)| trade.id = id);
+    trades.iter_mut().rev().zip((1..=100).rev()).for_each(|(trade, id)| trade.id = TradeId(id));
     import(lab, 2, Some(&trades)).await;
     assert!(compare(lab, &mut kept).await.0.return_4h.is_some());
     import(lab, 2, None).await;

@@ -6,6 +6,7 @@ use cryptorun_archive::import::batch::format_import_id;
 use cryptorun_archive::responses::{DataCandle, DataCandles, DataFactors, DataTrades, FactorRow};
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::Quality;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_core::wire::{Candles as WarmCandles, CoverageState, SourceCoverage};
 use cryptorun_worker::ingest::ids::IdSet;
 use cryptorun_worker::ingest::model::Trade;
@@ -116,7 +117,7 @@ pub(crate) fn add_earlier_trades(
     let like = lab.state().venue_trades.last().unwrap().clone();
     let trades: Vec<Trade> = marks
         .map(|(id, at_us)| Trade {
-            id,
+            id: TradeId(id),
             at_us: Micros(at_us),
             price: 9_000 + id.cast_signed(),
             ..like.clone()
@@ -188,7 +189,10 @@ async fn ids_skipped_by_the_venue_are_not_holes() {
     let lab = TestWorkers::start_three_with_hourly_scrub([BTC; 3]);
     // Make the venue skip some trade ids, both within a minute and between two minutes.
     lab.state().skipped_ids =
-        [IdSet::span(200, 200), IdSet::span(282, 900)].iter().flat_map(IdSet::ranges).collect();
+        [IdSet::span(TradeId(200), TradeId(200)), IdSet::span(TradeId(282), TradeId(900))]
+            .iter()
+            .flat_map(IdSet::ranges)
+            .collect();
     lab.run(400, &[BTC]).await;
     assert_eq!(qualities(&candles(&lab, "1m", 1).await.rows[1..6]), ["proven"; 5]);
     for region in REGIONS {
@@ -406,7 +410,7 @@ async fn stream_resumes_in_any_region_and_resends_revised_candles() {
     let mut ids = of(&events, "trade", "id");
     ids.sort_unstable();
     let newest_id = || lab.state().venue_trades.last().unwrap().id;
-    assert!(ids.iter().copied().eq(421..=newest_id()), "each trade once: {ids:?}");
+    assert!(ids.iter().copied().eq(421..=newest_id().0), "each trade once: {ids:?}");
     let is_of_second =
         |it: &&SentEvent| it.0 == "candle" && it.1["trades"] != 300 || it.1["complete"] == true;
     let second: Vec<_> = events.iter().filter(is_of_second).map(|it| &it.1).collect();
@@ -417,7 +421,7 @@ async fn stream_resumes_in_any_region_and_resends_revised_candles() {
     lab.run(200, &[BTC]).await;
     let moved = collect_events(&lab, EAST, &events.last().unwrap().2, 5).await;
     let repeated = of(&moved, "trade", "id");
-    assert!((ids[ids.len() - 1]..=newest_id()).all(|id| repeated.contains(&id)));
+    assert!((ids[ids.len() - 1]..=newest_id().0).all(|id| repeated.contains(&id)));
     assert_eq!(of(&moved, "candle", "trades"), [300]);
     let unknown_cursor = collect_events(&lab, EAST, "1-0-0-7-7", 2).await;
     assert_eq!(unknown_cursor.iter().filter(|it| it.0 == "reset").count(), 1);

@@ -2,6 +2,7 @@
 
 use super::*;
 use cryptorun_core::model::scope::Tier;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::segments::LogOffset;
 use cryptorun_worker::ingest::feed::FeedEvent;
 use cryptorun_worker::ingest::ids::IdSet;
@@ -30,7 +31,11 @@ fn assert_event_log_is_complete(lab: &TestWorkers, region: &str) {
         }
         at = next;
     }
-    assert_eq!(ids, IdSet::span(101, lab.state().venue_trades.last().unwrap().id), "{region}");
+    assert_eq!(
+        ids,
+        IdSet::span(TradeId(101), lab.state().venue_trades.last().unwrap().id),
+        "{region}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -89,7 +94,10 @@ async fn corrupted_coverage_record_is_rejected() {
         assert_ne!(text.as_bytes(), bytes, "{text}");
     };
     lab.restart(WEST, BTC, |disk| disk.corrupt(Path::new("coverage.json"), change).unwrap()).await;
-    assert_eq!(lab.site(WEST).shared.hot.ledger().received(&source(BTC)).first(), Some(101));
+    assert_eq!(
+        lab.site(WEST).shared.hot.ledger().received(&source(BTC)).first(),
+        Some(TradeId(101))
+    );
     assert_eq!(event_log_repairs(&lab, WEST, StoredPart::Coverage), 1);
 }
 

@@ -16,6 +16,7 @@ use cryptorun_archive::fetch::{FetchKind, FetchPlan, FetchState, FetchStatus, Om
 use cryptorun_archive::interval::Interval;
 use cryptorun_core::types::market_time::Minute;
 use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::backoff::exponential_delay;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -291,7 +292,7 @@ impl Progress {
         let walk = self.walks.get(source).cloned().unwrap_or_else(|| TradeWalk::new(times_us));
         let stored = survey.trade_ids(source);
         outlook.status.steps += 1_000;
-        if stored.contains_any(IdRange { first: SERIES_SPAN, last: i64::MAX.cast_unsigned() }) {
+        if stored.contains_any(IdRange { first: TradeId(SERIES_SPAN), last: TradeId::VENUE_MAX }) {
             let reason = "the venue has restarted these pairs' trade ids, so its old trades cannot be told \
                           from new ones; fetch candles instead";
             outlook.omit(source, false, reason.to_owned());

@@ -19,6 +19,7 @@ use cryptorun_archive::tables::candles::CandleOrigin;
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::market_time::Minute;
 use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::trade_id::TradeId;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -135,7 +136,7 @@ impl Survey {
         let mut ids = self.trade_ids.get(&source.to_string()).cloned().unwrap_or_default();
         if self.sources.current.contains(source) {
             let live = self.ledger.id_evidence(source).live_ids(&ids);
-            let later = IdSet::span(live.last().unwrap_or(0), u64::MAX);
+            let later = IdSet::span(live.last().unwrap_or(TradeId::ZERO), TradeId::MAX);
             ids.insert_all(&self.ledger.received(source).within(&later));
         }
         ids

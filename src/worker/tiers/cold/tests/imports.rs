@@ -20,7 +20,7 @@ fn group_without_ids(ids: impl IntoIterator<Item = u64>) -> Group {
     let mut group = group_with_ids(ids);
     change_each(&mut group, |it| (it.id, it.taker) = (synthetic_id_at(it.at_us), Taker::Unknown));
     group.synthetic_id_ranges =
-        vec![IdSpan { first: synthetic_id_at(Micros::ZERO), last: u64::MAX }];
+        vec![IdSpan { first: synthetic_id_at(Micros::ZERO).0, last: u64::MAX }];
     group
 }
 
@@ -129,7 +129,7 @@ async fn trades_are_deduplicated_across_imports_feeds_and_holders() {
     let mut ids = west.trade_ids().await;
     ids.sort_unstable();
     let without_ids = group_without_ids(60..70).trades.ids().to_vec();
-    assert_eq!(ids, (80..120).chain(without_ids).collect::<Vec<_>>());
+    assert_eq!(ids, (80..120).chain(without_ids.into_iter().map(u64::from)).collect::<Vec<_>>());
     let imports = west.cold.versions.run_query_blocking(|store| store.imports()).unwrap();
     let states: Vec<_> = imports.iter().map(|it| (it.state.as_str(), it.removed)).collect();
     assert_eq!(states, [("stored", 0), ("stored", 0), ("reverted", 20), ("stored", 0)]);
@@ -163,7 +163,7 @@ async fn a_live_trade_replaces_an_imported_row_and_outlasts_the_revert() {
     east.commit(&mut holder.writer).await;
     holder.run_job(ImportJob::Rebuild).await.unwrap();
     let is_live: Vec<(u64, bool)> =
-        trades(&east, 20).iter().map(|it| (it.id, it.price != 1)).collect();
+        trades(&east, 20).iter().map(|it| (it.id.0, it.price != 1)).collect();
     assert_eq!(is_live, (95..120).map(|id| (id, id >= 100)).collect::<Vec<_>>());
     holder.revert(1).await;
     assert!(trades(&east, 20).iter().map(|it| it.id).eq(100..120));

@@ -144,6 +144,6 @@ impl StoredIds for SharedVersionStore {
     }
 }
 
-pub(super) fn ranges<T: Unit>(spans: &[IdSpan]) -> impl Iterator<Item = Span<T>> + '_ {
+pub fn ranges<T: Unit>(spans: &[IdSpan]) -> impl Iterator<Item = Span<T>> + '_ {
     spans.iter().map(|span| Span { first: span.first.into(), last: span.last.into() })
 }

@@ -151,7 +151,7 @@ impl VersionStore {
 
     fn update_ledger(&self, ledger: &mut ImportLedger) -> Result<(), StoreError> {
         let mut numbers = RangeSet::new();
-        self.ids(IMPORT_VERSIONS)?.values().for_each(|it| numbers.insert_all(it));
+        self.ids(IMPORT_VERSIONS)?.values().for_each(|it| numbers.insert_all(&it.cast()));
         let numbers = RangeSet::span(ledger.trade_versions, u64::MAX).within(&numbers);
         for number in numbers.ranges().flat_map(|it| it.first..=it.last) {
             self.versions_by_number(&RangeSet::span(number, number))?

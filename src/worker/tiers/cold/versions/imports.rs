@@ -98,7 +98,7 @@ pub(super) fn put(
     for (source, ids) in &entry.version.ids {
         add_ids(tx, prefix, seq, (OWNED_IDS, &format!("{} {source}", import.id)), ranges(ids))?;
     }
-    let number = IdRange { first: entry.version.number, last: entry.version.number };
+    let number = IdRange { first: entry.version.number.into(), last: entry.version.number.into() };
     add_ids(tx, prefix, seq, (IMPORT_VERSIONS, &import.id), [number].into_iter())
 }
 
@@ -122,7 +122,7 @@ impl VersionStore {
 
     /// Returns the versions that added or removed an import's trades.
     pub fn versions_of_import(&self, id: &str) -> Result<Vec<VersionEntry>, StoreError> {
-        self.versions_by_number(&self.ids(IMPORT_VERSIONS)?.remove(id).unwrap_or_default())
+        self.versions_by_number(&self.ids(IMPORT_VERSIONS)?.remove(id).unwrap_or_default().cast())
     }
 
     pub(super) fn versions_by_number(

@@ -6,6 +6,7 @@ use crate::supervisor::{BackgroundTask, WriterTask};
 use crate::tiers::cold::closed::NewClosedCandles;
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::rollup::RollupOutput;
+use crate::tiers::cold::samples::PeriodsByPair;
 use crate::tiers::cold::samples::{SampleCursors, TableSample};
 use crate::tiers::cold::versions::MinutesBySource;
 use crate::tiers::cold::versions::cast_sets;
@@ -32,8 +33,12 @@ impl TableWriter {
         self.begin_candles().await?;
         if let Some(SampleCursors { quotes, liquidity, schedule }) = &mut self.samples {
             schedule.make_due();
-            quotes.resume(&self.cold.versions.run_query(|store| store.ids(QUOTES)).await?);
-            liquidity.resume(&self.cold.versions.run_query(|store| store.ids(LIQUIDITY)).await?);
+            quotes.resume(
+                &self.cold.versions.run_query(|store| store.ids(QUOTES).map(cast_sets)).await?,
+            );
+            liquidity.resume(
+                &self.cold.versions.run_query(|store| store.ids(LIQUIDITY).map(cast_sets)).await?,
+            );
         }
         Ok(())
     }
@@ -42,9 +47,9 @@ impl TableWriter {
         let Some(closed) = &mut self.closed_candles else { return Ok(()) };
         let known = self.cold.versions.run_query(|store| store.ids(CANDLES)).await?;
         let is_token = |name: &String| name.parse::<Token>().is_ok();
-        let (records, whole): (_, IdsBySource) =
+        let (records, whole): (IdsBySource, IdsBySource) =
             known.into_iter().partition(|(name, _)| is_token(name));
-        closed.resume(records);
+        closed.resume(cast_sets(records));
         self.rollup.resume(cast_sets(whole));
         Ok(())
     }
@@ -73,7 +78,7 @@ impl TableWriter {
         };
         let RollupOutput { minutes, longer_candles, complete_minutes } = summed;
         self.mark_boundary_minutes(&minutes, &imported);
-        let ids = records.into_iter().chain(cast_sets(complete_minutes)).collect();
+        let ids = cast_sets(records).into_iter().chain(cast_sets(complete_minutes)).collect();
         let write = move |folder: &Folder| write_minute_candles(folder, minutes);
         let mut built =
             vec![self.build_version(CANDLES, token, ids, VersionNote::Plain, vec![], write).await?];
@@ -121,11 +126,19 @@ impl TableWriter {
     async fn build_sample_version<T: TableSample>(
         &mut self,
         token: Token,
-        (rows, periods): (Vec<T::Row>, IdsBySource),
+        (rows, periods): (Vec<T::Row>, PeriodsByPair),
     ) -> Result<VersionEntry, WriterError> {
         let write =
             move |folder: &Folder| write_daily_files(folder, T::TABLE, rows, T::time_of, T::write);
-        self.build_version(T::TABLE, token, periods, VersionNote::Plain, Vec::new(), write).await
+        self.build_version(
+            T::TABLE,
+            token,
+            cast_sets(periods),
+            VersionNote::Plain,
+            Vec::new(),
+            write,
+        )
+        .await
     }
 }
 

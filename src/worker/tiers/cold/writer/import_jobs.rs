@@ -8,7 +8,6 @@ use super::{TableWriter, WriterError, encode_pending_write, to_id_spans};
 use crate::ingest::ids::IdSet;
 use crate::ingest::ids::MinuteSet;
 use crate::ingest::ids::MinuteSpan;
-use crate::ingest::model::IdRange;
 use crate::scope::tier::PendingWrite;
 use crate::supervisor::{BackgroundTask, WriterTask};
 use crate::tiers::cold::folder::Folder;
@@ -16,6 +15,7 @@ use crate::tiers::cold::import::{
     BatchImportError, ImportBatch, ImportJob, ImportJobResult, ImportResultSender,
 };
 use crate::tiers::cold::versions::MinutesBySource;
+use crate::tiers::cold::versions::ranges;
 use crate::tiers::cold::versions::{IdsBySource, ImportRecord, VersionEntry};
 use crate::tiers::cold::{EXTERNAL, TRADES};
 use cryptorun_archive::delta::note::{ImportNote, VersionNote};
@@ -291,7 +291,7 @@ fn compute_additions(
         }
         if !new.is_empty() {
             all.stale_minutes.insert(source.clone(), stale_minutes(new.times_us().iter().copied()));
-            let ranges = ids.iter().map(|it| IdRange { first: it.first, last: it.last });
+            let ranges = ranges(&ids);
             all.ids.insert(source, ranges.collect());
             let (venue, symbol) = (venue_name(group.venue.as_str()), group.symbol);
             all.trades.push(TradeRun { venue, symbol, trades: new });

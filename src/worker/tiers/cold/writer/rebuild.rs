@@ -30,6 +30,7 @@ use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::market_time::Minute;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
+use cryptorun_core::types::trade_id::TradeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -419,7 +420,7 @@ impl RebuildStep {
             return is_touched.then_some(LiveMinuteRebuild::Waiting);
         }
         let held = self.stored_ids.get(source).unwrap_or(&none);
-        let held = held.within(&IdSet::span(0, i64::MAX.cast_unsigned()));
+        let held = held.within(&IdSet::span(TradeId::ZERO, TradeId::VENUE_MAX));
         let complete =
             ids.is_some_and(|ids| quality::is_complete(ids, end_us, &held, not_issued, proven_to));
         let candle = TableCandle { complete, revision: old.map_or(0, |it| it.revision), ..candle };
@@ -428,7 +429,7 @@ impl RebuildStep {
             .then(|| LiveMinuteRebuild::Ready(Box::new(TableCandle { revision, ..candle })))
     }
 
-    fn finish(&self, sum: MinuteSum, is_stored: impl Fn(u64) -> bool) -> TableCandle {
+    fn finish(&self, sum: MinuteSum, is_stored: impl Fn(TradeId) -> bool) -> TableCandle {
         let candle = sum.finish(is_stored);
         let taker_buy_volume = candle.taker_buy_volume;
         TableCandle { taker_buy_volume, ..candle }
@@ -465,7 +466,7 @@ impl RebuildStep {
                 });
             rows.clone().skip(1).for_each(|row| summed.sum.add(trades.row(row)));
             for span in id_spans(&trades.ids()[rows]) {
-                let ids = IdRange { first: span.first, last: span.last };
+                let ids = IdRange { first: TradeId(span.first), last: TradeId(span.last) };
                 summed.has_live |= !imported.is_some_and(|it| it.contains_all(ids));
                 summed.has_imported |= imported.is_some_and(|it| it.contains_any(ids));
             }

@@ -22,6 +22,7 @@ use cryptorun_archive::tables::trades::synthetic_ids::is_synthetic_id;
 use cryptorun_archive::tables::trades::{self, TradeRun, id_spans};
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::token::Token;
+use cryptorun_core::types::trade_id::TradeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -200,8 +201,11 @@ impl RemovalStep {
                 // Record only real trade ids here. The time-based ids of rows without a trade id are removed as whole
                 // ranges in the last step.
                 let released = self.ids.entry(source).or_default();
-                for span in id_spans(&found).filter(|it| !is_synthetic_id(it.first)) {
-                    released.insert_range(IdRange { first: span.first, last: span.last });
+                for span in id_spans(&found).filter(|it| !is_synthetic_id(TradeId(it.first))) {
+                    released.insert_range(IdRange {
+                        first: TradeId(span.first),
+                        last: TradeId(span.last),
+                    });
                 }
             }
         }

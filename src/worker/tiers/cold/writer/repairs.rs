@@ -113,7 +113,7 @@ impl TableWriter {
             {
                 Some(None) => drop(self.corrections.pop()),
                 Some(Some((wrong, files))) => {
-                    tracing::info!(source = %kept.source, id = kept.id, "trade corrected in its table");
+                    tracing::info!(source = %kept.source, id = kept.id.0, "trade corrected in its table");
                     let note = VersionNote::correction_if(true);
                     // The correction stays queued until a later pass finds the stored row correct.
                     let version = self.build_replacement(TRADES, token, note, vec![wrong], files);

@@ -56,7 +56,7 @@ impl HotTier {
         let ids = IdRange { first: id, last: id };
         let listed = self.config.history.trades_by_id(source, ids, times_us).await;
         let listed = listed.map(|listed| listed.trades.into_iter().next()).unwrap_or_else(|why| {
-            tracing::warn!(%source, id, why = why.to_string(), "the venue's history does not have this trade");
+            tracing::warn!(%source, %id, why = why.to_string(), "the venue's history does not have this trade");
             None
         });
         let (decided_by, kept, by) = match (listed, &self.config.conflict_policy) {

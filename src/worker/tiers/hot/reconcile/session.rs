@@ -14,6 +14,7 @@ use crate::tiers::hot::catch_up::CatchUpCursor;
 use crate::tiers::hot::{HotTier, POLL_INTERVAL};
 use bytes::Bytes;
 use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::net::Duplex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -76,7 +77,7 @@ pub struct CompareProgress {
     pub conflicts: Vec<ConflictDescription>,
 }
 
-type Trades = BTreeMap<(Source, u64), Trade>;
+type Trades = BTreeMap<(Source, TradeId), Trade>;
 
 pub struct CompareSession<'a> {
     hot: &'a HotTier,
@@ -87,7 +88,7 @@ pub struct CompareSession<'a> {
     compared_ranges: Vec<(Source, IdRange)>,
     digests: Vec<TradeDigest>,
     /// The last version of each trade that was stored more than once, by range index and id.
-    duplicates: BTreeMap<(usize, u64), Trade>,
+    duplicates: BTreeMap<(usize, TradeId), Trade>,
 }
 
 impl<'a> CompareSession<'a> {
@@ -265,7 +266,7 @@ impl<'a> CompareSession<'a> {
             theirs.range(of).map(|((_, id), _)| IdRange { first: *id, last: *id }).collect()
         });
         let own = self.read_trades(wanted.collect()).await?;
-        let other = |(key, own): &(&(Source, u64), &Trade)| {
+        let other = |(key, own): &(&(Source, TradeId), &Trade)| {
             theirs.get(*key).is_some_and(|theirs| !is_same_trade(own, theirs))
         };
         let differ = own.iter().filter(other).map(|(_, own)| own.clone()).collect();
@@ -342,7 +343,7 @@ impl Inbound<'_> {
     }
 }
 
-fn with_trade_key(trade: Trade) -> ((Source, u64), Trade) {
+fn with_trade_key(trade: Trade) -> ((Source, TradeId), Trade) {
     ((trade.source.clone(), trade.id), trade)
 }
 
@@ -363,7 +364,7 @@ impl<'a> LogScan<'a> {
         let first = |((source, _), wanted): (&(Source, IdRange), &IdSet)| {
             wanted.first().map(|first| (source.clone(), first))
         };
-        let from: Vec<(Source, u64)> = spans.iter().zip(&wanted).filter_map(first).collect();
+        let from: Vec<(Source, TradeId)> = spans.iter().zip(&wanted).filter_map(first).collect();
         let indexes = spans.iter().map(|(source, _)| source).zip(0..).collect();
         Self { hot, indexes, wanted, cursor: hot.catch_up_cursor(&from) }
     }

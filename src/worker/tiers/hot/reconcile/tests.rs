@@ -134,8 +134,8 @@ async fn three_regions(
                 let missing = repaired
                     .ledger()
                     .received(&source())
-                    .missing_in(IdRange { first: 1, last: count });
-                let ids = missing.into_iter().flat_map(|it| it.first..=it.last);
+                    .missing_in(IdRange { first: TradeId(1), last: TradeId(count) });
+                let ids = missing.into_iter().flat_map(|it| it.first.0..=it.last.0);
                 let events: Vec<_> =
                     ids.map(|id| FeedEvent::Trade(trade(id), Via::History)).collect();
                 to.append(&events).await.unwrap();
@@ -161,7 +161,7 @@ impl Site {
             at = next;
             for event in events {
                 if let FeedEvent::Trade(trade, _) = event {
-                    all.insert(trade.id, trade);
+                    all.insert(trade.id.0, trade);
                 }
             }
         }
@@ -228,7 +228,7 @@ async fn venue_version_wins_a_conflict_in_every_region() {
         let all = site.stored_trades();
         let region = site.hot.region();
         assert_eq!((&all[&500], &all[&900]), (&trade(500), &corrupted(900)), "{region}");
-        let last = site.hot.read(&source(), Some(899), 1).unwrap().trades.remove(0).trade;
+        let last = site.hot.read(&source(), Some(TradeId(899)), 1).unwrap().trades.remove(0).trade;
         assert_eq!(last, corrupted(900));
     }
 }

@@ -27,7 +27,7 @@ fn close_all(mut aggregator: Aggregator) -> Vec<Candle> {
 
 /// Reference implementation: sorts and deduplicates the trades by id, then sums each minute.
 fn reference_candles(trades: &[Trade]) -> Vec<(u64, [i64; 4], i128, i128, u64)> {
-    let unique: BTreeMap<u64, &Trade> = trades.iter().map(|trade| (trade.id, trade)).collect();
+    let unique: BTreeMap<TradeId, &Trade> = trades.iter().map(|trade| (trade.id, trade)).collect();
     let mut minutes: BTreeMap<u64, Vec<&Trade>> = BTreeMap::new();
     unique.values().for_each(|t| minutes.entry((t.at_us / MINUTE).0).or_default().push(t));
     let sum = |(minute, trades): (u64, Vec<&Trade>)| {
@@ -57,7 +57,7 @@ fn candle_closes_once_the_watermark_exceeds_the_lateness() {
     let candles = aggregator.drain(false);
     let [first] = candles.as_slice() else { panic!("one candle, not {candles:?}") };
     assert_eq!((first.open_us.0, first.trades, first.state), (0, 60, CandleState::Closed));
-    assert_eq!((first.first_trade_id, first.last_trade_id, first.revision), (0, 59, 0));
+    assert_eq!((first.first_trade_id.0, first.last_trade_id.0, first.revision), (0, 59, 0));
     assert!(first.complete);
     assert_eq!(aggregator.drain(false), [], "the candle was already drained");
     // A watermark never goes back.
@@ -95,7 +95,7 @@ fn late_trade_produces_a_new_revision() {
     aggregator.set_proof(&source(), IdSet::new(), WallTime(2 * MINUTE / 1000));
     let before = aggregator.drain(false);
     assert_eq!((before[0].revision, before[0].complete), (0, false));
-    assert_eq!(before[0].holes, [IdRange { first: 30, last: 30 }]);
+    assert_eq!(before[0].holes, [IdRange { first: TradeId(30), last: TradeId(30) }]);
     assert_eq!(aggregator.ids(&source()).missing_in(before[0].id_span()), before[0].holes);
 
     assert_eq!(aggregator.apply(&trade(30)), Ok(ApplyOutcome::RevisedClosedCandle));
@@ -147,7 +147,7 @@ fn proof_completes_the_newest_candle_until_a_later_hole() {
     assert_eq!(flags(&|it| it.advance_watermark(&source(), Micros(2 * MINUTE))), [false]);
     assert_eq!(flags(&|it| prove(it, IdSet::new())), [true]);
     assert_eq!(flags(&|it| drop(it.apply(&trade(200)))), [false]);
-    assert_eq!(flags(&|it| prove(it, IdSet::span(60, 199))), [true]);
+    assert_eq!(flags(&|it| prove(it, IdSet::span(TradeId(60), TradeId(199)))), [true]);
 }
 
 #[test]
@@ -169,7 +169,10 @@ fn new_holder_counts_no_trade_twice() {
 
     let mut successor = aggregator();
     successor.seed(stored.clone()).expect("the stored candles are valid");
-    assert_eq!(successor.ids(&source()), IdSet::span(0, 149).without(&IdSet::span(140, 140)));
+    assert_eq!(
+        successor.ids(&source()),
+        IdSet::span(TradeId::ZERO, TradeId(149)).without(&IdSet::span(TradeId(140), TradeId(140)))
+    );
     assert_eq!(successor.drain(true), [], "seeded candles are not drained again");
     let mut added = 0;
     for id in 0..200 {
@@ -231,7 +234,10 @@ fn inconsistent_stored_candle_is_rejected() {
     assert!(refuse(|c| c.low = c.high + 1).contains("low and high"));
     assert!(refuse(|c| c.interval_us += Micros(1)).contains("interval"));
     assert!(refuse(|c| c.first_trade_id = c.last_trade_id + 1).contains("above its last"));
-    assert!(refuse(|c| c.holes = vec![IdRange { first: 0, last: 3 }]).contains("hole"));
+    assert!(
+        refuse(|c| c.holes = vec![IdRange { first: TradeId::ZERO, last: TradeId(3) }])
+            .contains("hole")
+    );
 
     let shifted = Candle { open_us: Micros(MINUTE), ..valid.clone() };
     let both = aggregator().seed(vec![valid.clone(), shifted]);
@@ -261,7 +267,7 @@ fn overflowing_trade_is_rejected_and_changes_nothing() {
     let huge = Trade { price: i64::MAX, price_scale: 0, ..trade(2) };
     assert!(aggregator.apply(&huge).is_err());
     let candle = close_all(aggregator).remove(0);
-    assert_eq!((candle.trades, candle.last_trade_id), (1, 1));
+    assert_eq!((candle.trades, candle.last_trade_id.0), (1, 1));
 }
 
 /// Generates trades with ids from 0. Times rise with ids except for small steps back, as at real venues.

@@ -147,13 +147,13 @@ impl Feeder {
         let rebuilt = Candle::with_trades(None, &trades, interval_us)?;
         let Some(rebuilt) = rebuilt.filter(|_| pending.is_none_or(|it| it.ids() == stored.ids()))
         else {
-            tracing::warn!(source = %kept.source, id = kept.id, "a corrected trade could not be applied to its candle");
+            tracing::warn!(source = %kept.source, id = kept.id.0, "a corrected trade could not be applied to its candle");
             return Ok(());
         };
         if rebuilt.has_same_numbers(&stored) {
             return Ok(());
         }
-        tracing::info!(source = %kept.source, id = kept.id, "candle corrected");
+        tracing::info!(source = %kept.source, id = kept.id.0, "candle corrected");
         if let Some(old) = candles.put(rebuilt)? {
             let Candle { state, revision, complete, .. } = revised(stored);
             self.old_revisions.insert(key, Candle { state, revision, complete, ..old });

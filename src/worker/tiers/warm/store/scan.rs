@@ -13,6 +13,7 @@ use crate::tiers::warm::candle::Candle;
 use crate::tiers::warm::damage::Flaw;
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Position;
+use cryptorun_core::types::trade_id::TradeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -111,8 +112,8 @@ impl CandleStore {
             rows.into_iter().flatten().map(|it| it.0).collect()
         };
         let (before, inside, after) = (candles(before), candles(inside), candles(after));
-        let first = before.first().map_or(0, |it| it.last_trade_id);
-        let last = after.first().map_or(u64::MAX, |it| it.first_trade_id);
+        let first = before.first().map_or(TradeId::ZERO, |it| it.last_trade_id);
+        let last = after.first().map_or(TradeId::MAX, |it| it.first_trade_id);
         let held =
             before.iter().chain(&inside).chain(&after).flat_map(|it| Vec::from(it.ids())).collect();
         let missing_ids = counted.within(&IdSet::span(first, last)).without(&held);

@@ -9,6 +9,7 @@ use crate::tiers::warm::candle::{Candle, CandleState};
 use crate::tiers::warm::store::CandleStore;
 use cryptorun_core::model::checks::{Check, CheckResult};
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::trade_id::TradeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
@@ -100,8 +101,8 @@ impl CandleValidator {
 }
 
 /// Returns the id before a candle's trades, and the number of ids up to its last.
-fn id_window(candle: &Candle) -> (u64, usize) {
-    let count = candle.last_trade_id.saturating_sub(candle.first_trade_id) + 1;
+fn id_window(candle: &Candle) -> (TradeId, usize) {
+    let count = candle.last_trade_id.since(candle.first_trade_id) + 1;
     (candle.first_trade_id.saturating_sub(1), usize::try_from(count).unwrap_or(0))
 }
 
