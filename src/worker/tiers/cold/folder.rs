@@ -637,6 +637,29 @@ mod tests {
     }
 
     #[test]
+    fn transfer_that_resumes_after_a_failed_sync_is_durable() {
+        let (bytes, mut resumed) = (b"one two", 0);
+        for changes in 0..12 {
+            let (disk, one) = (SimDisk::new(), file(bytes));
+            let folder = Folder::on_disk(Arc::new(disk.clone()), "cold-global".into()).unwrap();
+            disk.fail_after(changes, DiskFault::LossySync);
+            drop(folder.put("trades", &one, bytes));
+            disk.clear_fault();
+            if !folder.has_file("trades", &one).unwrap() {
+                let has = folder.received_bytes(&one) as usize;
+                let mut rest = folder.begin_incoming(&one).unwrap();
+                rest.add(&bytes[has..]).unwrap();
+                folder.finish_incoming("trades", &one, rest).unwrap();
+                resumed += usize::from(has > 0);
+            }
+            disk.crash(CrashSurvival::Nothing);
+            let folder = Folder::on_disk(Arc::new(disk.restarted()), "cold-global".into()).unwrap();
+            assert!(folder.verify_file("trades", &one).unwrap(), "failed after {changes} changes");
+        }
+        assert!(resumed > 0);
+    }
+
+    #[test]
     fn damaged_file_is_set_aside_and_can_be_replaced() {
         on_each_storage(|folder| {
             let (good, short, gone) = (file(b"one two"), file(b"three"), file(b"four"));

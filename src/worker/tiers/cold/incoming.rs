@@ -7,7 +7,7 @@ use crate::tiers::cold::storage::none_if_not_found;
 use cryptorun_archive::delta::version::DataFile;
 use cryptorun_core::types::position::Hash;
 use cryptorun_platform::disk::{Disk, FileStream, OpenMode};
-use std::io::{self, Write};
+use std::io::{self, BufReader, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
@@ -15,6 +15,7 @@ use std::thread::{self, JoinHandle};
 /// How many bytes are written between background syncs. A smaller file never starts a sync thread, and all files in the
 /// simulator are smaller.
 const SYNC_EVERY_BYTES: u64 = 32 << 20;
+const COPY_BYTES: usize = 1 << 20;
 
 pub struct IncomingFile {
     disk: Arc<dyn Disk>,
@@ -48,6 +49,16 @@ impl IncomingFile {
     }
 }
 
+impl Write for IncomingFile {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.add(bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 impl Folder {
     /// Returns how many bytes of a file have been received, including before a restart.
     pub fn received_bytes(&self, file: &DataFile) -> u64 {
@@ -57,20 +68,22 @@ impl Folder {
     /// Starts receiving a file, or resumes a partial transfer.
     pub fn begin_incoming(&self, file: &DataFile) -> io::Result<IncomingFile> {
         let path = self.staged_path(file);
-        let partial = none_if_not_found(self.disk.open(&path, OpenMode::Write))?;
-        let mut file =
-            FileStream::new(partial.map_or_else(|| self.disk.open(&path, OpenMode::Create), Ok)?);
-        let mut hasher = blake3::Hasher::new();
-        // Hashing leaves the stream at its end, ready for the next part.
-        hasher.update_reader(&mut file)?;
-        Ok(IncomingFile {
+        let mut earlier =
+            none_if_not_found(self.disk.open(&path, OpenMode::Read))?.map(FileStream::new);
+        let mode = if earlier.is_some() { OpenMode::Write } else { OpenMode::Create };
+        let mut incoming = IncomingFile {
+            file: FileStream::new(self.disk.open(&path, mode)?),
             disk: self.disk.clone(),
             path,
-            file,
-            hasher,
+            hasher: blake3::Hasher::new(),
             unsynced_bytes: 0,
             syncing: None,
-        })
+        };
+        // After a failed sync, bytes stay readable but never reach the disk unless they are written again.
+        if let Some(earlier) = &mut earlier {
+            io::copy(&mut BufReader::with_capacity(COPY_BYTES, earlier), &mut incoming)?;
+        }
+        Ok(incoming)
     }
 
     /// Moves a received file into its table if its hash and length match. Otherwise deletes it and fails.
