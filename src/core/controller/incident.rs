@@ -177,6 +177,7 @@ impl Group<'_> {
     /// Returns whether the fault pages before users notice it.
     fn is_danger(&self) -> bool {
         match self.cause {
+            _ if self.is_out_of_space => true,
             Cause::Danger(ref danger) => danger.severity == Severity::Page,
             Cause::Diagnosed(found) => {
                 found.confirmed && matches!(found.class, Class::DuplicateWorker { .. })

@@ -53,13 +53,26 @@ fn certificates(machine: &Machine, now: WallTime) -> Option<Danger> {
     })
 }
 
+fn has_space_paged(machine: &Machine) -> bool {
+    machine.open_incident(&Subject::from(ClusterPart::DiskSpace).key()).is_some()
+}
+
+/// A disk that already refuses writes is its region's incident, unless its forecast has paged.
+fn is_forecast(machine: &Machine, region: &RegionName) -> bool {
+    has_space_paged(machine) || worst_disk(machine, region) < DiskState::Full
+}
+
+/// Returns whether the region's own incident must page for its lack of space.
+pub(super) fn is_out_of_space(machine: &Machine, region: &RegionName) -> bool {
+    let mut trends = machine.regions().get(region).into_iter().flat_map(|it| it.space.values());
+    !is_forecast(machine, region)
+        && trends.any(|it| it.warning(false).is_some_and(|it| it.is_urgent))
+}
+
 fn disk_space(machine: &Machine) -> Option<Danger> {
-    let subject = Subject::from(ClusterPart::DiskSpace);
-    let has_paged = machine.open_incident(&subject.key()).is_some();
-    // A disk that already refuses writes is its region's incident.
-    let is_forecast = |it: &RegionName| has_paged || worst_disk(machine, it) < DiskState::Full;
+    let (subject, has_paged) = (ClusterPart::DiskSpace.into(), has_space_paged(machine));
     let (mut sentences, mut is_urgent) = (Vec::new(), false);
-    for record in machine.regions().values().filter(|it| is_forecast(&it.name)) {
+    for record in machine.regions().values().filter(|it| is_forecast(machine, &it.name)) {
         let warnings =
             record.space.values().filter_map(|it| Some((it.warning(has_paged)?, it.latest)));
         let worst = warnings.min_by_key(|(it, space)| (!it.is_urgent, space.free));

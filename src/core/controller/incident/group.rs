@@ -3,7 +3,7 @@
 //! Invariant: every effect and every diagnosis belongs to exactly one group.
 
 use super::LocalView;
-use super::dangers::{Danger, dangers};
+use super::dangers::{Danger, dangers, is_out_of_space};
 use super::subject::Evidence;
 use crate::controller::effects::{Effect, EffectKind, measure};
 use crate::machine::Machine;
@@ -49,6 +49,8 @@ pub(super) struct Group<'a> {
     /// The diagnoses that the cause explains, including the cause itself if it is a diagnosis.
     pub symptoms: Vec<&'a Diagnosis>,
     pub effects: Vec<Effect<'a>>,
+    /// Whether the region's disk is full, and would have paged had it only been nearly full.
+    pub is_out_of_space: bool,
 }
 
 pub(super) fn group_by_cause<'a>(
@@ -99,6 +101,11 @@ pub(super) fn group_by_cause<'a>(
     for drill in machine.drills().values() {
         let failed = drill.failed.as_ref().map(|report| Cause::DrillFailed(drill, report));
         groups.extend(failed.map(|cause| Group::new(Subject::Drill(drill.rule), None, cause)));
+    }
+    for group in &mut groups {
+        group.is_out_of_space = group.region.as_ref().is_some_and(|region| {
+            group.subject == region.into() && is_out_of_space(machine, region)
+        });
     }
     let dangers = dangers(machine, local.wall);
     groups.extend(dangers.map(|it| Group::new(it.subject.clone(), None, Cause::Danger(it))));
@@ -213,7 +220,14 @@ impl Cause<'_> {
 impl<'a> Group<'a> {
     fn new(subject: impl Into<Subject>, region: Option<&RegionName>, cause: Cause<'a>) -> Self {
         let (subject, region) = (subject.into(), region.cloned());
-        Self { subject, region, cause, symptoms: Vec::new(), effects: Vec::new() }
+        Self {
+            subject,
+            region,
+            cause,
+            symptoms: Vec::new(),
+            effects: Vec::new(),
+            is_out_of_space: false,
+        }
     }
 
     /// Moves the diagnoses that the cause explains into the group.

@@ -447,6 +447,18 @@ fn nearly_full_disks_page_once_until_they_have_space() {
     assert!(run_as_leader(&mut world, 30).1.iter().any(|it| it.resolves));
 }
 
+#[test]
+fn disk_that_fills_up_within_a_minute_pages_before_readers_notice() {
+    let mut world = world();
+    world.report_overrides.insert(WEST.into(), |it| it.space = Some(space(2)));
+    assert!(run_as_leader(&mut world, 20).1.is_empty());
+    world
+        .report_overrides
+        .insert(WEST.into(), |it| (it.space, it.disk) = (Some(space(0)), DiskState::Full));
+    let sent = run_as_leader(&mut world, 90).1;
+    assert!(matches!(pages(&sent)[..], [page] if page.contains("us-west-2 is full")), "{sent:?}");
+}
+
 /// The bytes that a host with 800 pairs uses after some hours, by the figures in `docs/sizing.md`.
 fn used_after(hours: u64, trades_per_day: u64) -> u64 {
     let growing = |per_day: u64, days_max: u64| per_day * hours.min(days_max * 24) / 24;
