@@ -9,11 +9,11 @@ import subprocess
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from world import Demo, Started, wait_for
+from world import Demo, Failure, Started, wait_for
 
 from .rules import Verdicts
 from .truth import Truth, call
@@ -147,7 +147,8 @@ class Stage:
             folder, disk = self.folder(region), self.world.folder / f"disk-{region}"
             try:
                 # An error here would hide the failure that left the worker down.
-                self.world.attempt("lab", "kill", f"worker-{region}", "--keep-down")
+                with suppress(Failure, OSError):
+                    self.kill(f"worker-{region}")
             finally:
                 subprocess.run(["umount", "--lazy", folder], check=True)
                 shutil.rmtree(folder)

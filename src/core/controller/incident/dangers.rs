@@ -20,6 +20,7 @@ use std::collections::BTreeSet;
 
 /// How long a new cluster may lack backups or a pager before that is a ticket.
 const SETUP_TIME: Millis = Millis::days(1);
+pub(super) const FULL_DISK_EFFECT: &str = "a region with a full disk stops recording";
 
 #[derive(Clone, Debug)]
 pub(super) struct Danger {
@@ -57,9 +58,11 @@ fn has_space_paged(machine: &Machine) -> bool {
     machine.open_incident(&Subject::from(ClusterPart::DiskSpace).key()).is_some()
 }
 
-/// A disk that already refuses writes is its region's incident, unless its forecast has paged.
+/// A disk that refuses writes is its region's incident until that ends, unless its forecast has paged.
 fn is_forecast(machine: &Machine, region: &RegionName) -> bool {
-    has_space_paged(machine) || worst_disk(machine, region) < DiskState::Full
+    let incident = machine.open_incident(&Subject::from(region).key());
+    let has_disk_paged = incident.is_some_and(|it| it.opening.cause == IncidentCause::SlowDisk);
+    has_space_paged(machine) || !has_disk_paged && worst_disk(machine, region) < DiskState::Full
 }
 
 /// Returns whether the region's own incident must page for its lack of space.
@@ -85,7 +88,7 @@ fn disk_space(machine: &Machine) -> Option<Danger> {
         cause: IncidentCause::DiskFilling,
         severity: page_if(is_urgent),
         headline: sentences.join("; "),
-        effect: "a region with a full disk stops recording",
+        effect: FULL_DISK_EFFECT,
         action: ("enlarge the volume or free space, as in docs/runbooks/full-disk.md".into(), None),
     })
 }

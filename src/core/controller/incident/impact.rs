@@ -1,5 +1,6 @@
 //! Describes what users notice of an incident, from its measured effects.
 
+use super::dangers::FULL_DISK_EFFECT;
 use super::group::{Cause, Group, is_link};
 use crate::controller::effects::{Effect, EffectKind, best_pairs};
 use crate::machine::Machine;
@@ -46,6 +47,7 @@ pub(super) fn describe(machine: &Machine, group: &Group<'_>, now: WallTime) -> S
             return "acknowledged changes may be missing from the cluster; nodes that differ do not vote together".to_owned();
         }
         (Cause::Danger(danger), _) => return danger.effect.to_owned(),
+        _ if group.is_out_of_space => return FULL_DISK_EFFECT.to_owned(),
         (Cause::RosterIncomplete, _) => {
             return "one admin can act without a second user's signature".to_owned();
         }

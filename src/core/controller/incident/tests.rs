@@ -457,6 +457,10 @@ fn disk_that_fills_up_within_a_minute_pages_before_readers_notice() {
         .insert(WEST.into(), |it| (it.space, it.disk) = (Some(space(0)), DiskState::Full));
     let sent = run_as_leader(&mut world, 90).1;
     assert!(matches!(pages(&sent)[..], [page] if page.contains("us-west-2 is full")), "{sent:?}");
+    // The disk takes writes again a little before its free space is reported.
+    world.report_overrides.insert(WEST.into(), |it| it.space = Some(space(0)));
+    let sent = run_as_leader(&mut world, 8).1;
+    assert!(pages(&sent).is_empty(), "{sent:?}");
 }
 
 /// The bytes that a host with 800 pairs uses after some hours, by the figures in `docs/sizing.md`.
