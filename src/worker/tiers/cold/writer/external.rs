@@ -33,7 +33,8 @@ use cryptorun_core::wire::ImportedRows;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// The stored candles of one origin by source and interval, and then by open time.
 type StoredCandles = BTreeMap<(String, Interval), BTreeMap<Micros, TableCandle>>;

@@ -33,7 +33,8 @@ use cryptorun_core::types::token::Token;
 use cryptorun_core::types::trade_id::TradeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// Row budget for one step. A day with more trades is rebuilt in parts, which end where a file begins.
 const ROWS_PER_STEP: u64 = if cfg!(test) { 200 } else { 2_000_000 };

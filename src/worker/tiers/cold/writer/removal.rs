@@ -24,7 +24,8 @@ use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::token::Token;
 use cryptorun_core::types::trade_id::TradeId;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// A removal in progress.
 #[derive(Clone, Default)]
