@@ -1,5 +1,6 @@
 //! A set of trade ids, minutes or other units that is stored as intervals. Invariant: intervals never touch or overlap.
 
+use cryptorun_core::wire::IdSpan;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -39,6 +40,12 @@ impl<T: Unit> Span<T> {
 
     pub fn each(self) -> impl DoubleEndedIterator<Item = T> {
         (self.first.into()..=self.last.into()).map(T::from)
+    }
+}
+
+impl<T: Unit> From<IdSpan> for Span<T> {
+    fn from(IdSpan { first, last }: IdSpan) -> Self {
+        Self { first: first.into(), last: last.into() }
     }
 }
 
@@ -168,6 +175,14 @@ impl<T: Unit> RangeSet<T> {
 
     pub fn last(&self) -> Option<T> {
         self.spans.last_key_value().map(|(_, last)| *last)
+    }
+
+    /// Returns the values between the first and the last that the set lacks.
+    #[must_use]
+    pub fn holes(&self) -> Self {
+        let between =
+            |(a, b): (Span<T>, Span<T>)| Span { first: after(a.last), last: before(b.first) };
+        self.ranges().zip(self.ranges().skip(1)).map(between).collect()
     }
 
     /// Returns the values from `first` to `last`; none if `first` is above `last`.

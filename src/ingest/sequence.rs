@@ -235,6 +235,8 @@ mod tests {
             since_us: trade(29).at_us,
         };
         assert_eq!((resume.last.id.0, &resume.missing[..]), (100, &[rest][..]));
+        let later = IdRange { first: TradeId(101), last: TradeId::MAX };
+        assert_eq!(Vec::from(resume.unseen()), [rest.ids, later]);
         resume.remove_gap(gap);
         assert_eq!(resume.missing, []);
     }

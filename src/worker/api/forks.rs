@@ -43,7 +43,7 @@ pub(super) async fn reconciliation(
         }
         ScopeData::Tables(replica) => {
             let known = replica.cold.versions.run_query(|store| {
-                Ok(store.ids(TRADES)?.into_iter().chain(store.ids(EXTERNAL)?).collect())
+                Ok(store.trade_ids()?.into_iter().chain(store.sets(EXTERNAL)?).collect())
             });
             let taken = writer::preview_fork_merge(&known.await?, &found.records);
             (fates, trades) = (taken.row_counts, taken.recovered_events);

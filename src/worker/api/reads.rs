@@ -22,7 +22,6 @@ use axum::response::Response;
 use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::series::IntervalCandle;
 use cryptorun_archive::tables::trades::TableTrade;
-use cryptorun_archive::tables::trades::synthetic_ids::synthetic_id_at;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::trade_id::TradeId;
@@ -142,7 +141,7 @@ pub(super) async fn trades(
         history
             .ids
             .get(&source.to_string())?
-            .within(&IdSet::span(TradeId::ZERO, synthetic_id_at(Micros::ZERO) - 1))
+            .within(&IdSet::span(TradeId::ZERO, TradeId::VENUE_MAX))
             .last()
     };
     let followed = scopes.main.sources.current();

@@ -3,12 +3,12 @@
 use super::QueryError;
 use super::cache::{self, ExternalCovers, FileCache};
 use super::import_doubts::VenueComparisons;
+use crate::ingest::range_set::{RangeSet, Unit};
 use crate::storage::fenced_log::proofs::Proofs;
 use crate::tiers::cold::closed::RecordsByToken;
 use crate::tiers::cold::scope::ColdScope;
 use crate::tiers::cold::versions::MinutesBySource;
 use crate::tiers::cold::versions::SourceChanges;
-use crate::tiers::cold::versions::cast_sets;
 use crate::tiers::cold::versions::{
     BreakDecisions, IMPORTED_MINUTES, IdsBySource, VersionEntry, VersionStore,
 };
@@ -100,18 +100,10 @@ impl TableSnapshot {
                 let next = versions.get(table).map_or(0, |(number, _)| number + 1);
                 store.versions(table, next, u64::MAX, if at.is_none() { usize::MAX } else { 0 })
             };
-            let ids_of = |table, unreplicated: &[VersionEntry]| {
-                let mut ids = store.ids(table)?;
-                for unreplicated in unreplicated {
-                    unreplicated.ids().for_each(|(source, new)| {
-                        _ = ids.entry(source.clone()).and_modify(|it| *it = it.without(&new))
-                    });
-                }
-                Ok::<_, QueryError>(ids)
-            };
             let unreplicated_trades = unreplicated(store, TRADES)?;
-            let ids = ids_of(TRADES, &unreplicated_trades)?;
-            let mut warm_records = ids_of(CANDLES, &unreplicated(store, CANDLES)?)?;
+            let ids = without_those_of(store.trade_ids()?, &unreplicated_trades);
+            let mut warm_records =
+                without_those_of(store.sets(CANDLES)?, &unreplicated(store, CANDLES)?);
             warm_records.retain(|name, _| name.parse::<Token>().is_ok());
             let stale_minutes = Arc::new(store.stale_minutes_before(&unreplicated_trades)?);
             let proofs = if at.is_none() {
@@ -120,7 +112,7 @@ impl TableSnapshot {
                 Proofs::default()
             };
             let (imported_minutes, first_us) =
-                (Arc::new(store.minutes(IMPORTED_MINUTES)?), store.first_time(CANDLES)?);
+                (Arc::new(store.sets(IMPORTED_MINUTES)?), store.first_time(CANDLES)?);
             let spans = store.external_spans(versions.get(EXTERNAL).map_or(0, |it| it.0 + 1))?;
             Ok(Self {
                 is_hidden: replicated_seq == 0 && !store.tables()?.is_empty(),
@@ -136,7 +128,7 @@ impl TableSnapshot {
                 versions,
                 ids: Arc::new(ids),
                 proofs: Arc::new(proofs),
-                warm_records: Arc::new(cast_sets(warm_records)),
+                warm_records: Arc::new(warm_records),
                 imported_minutes,
                 stale_minutes,
                 first_us,
@@ -259,4 +251,15 @@ impl TradeBatches {
             self.open_file = Some(self.history.scan(TRADES, &file)?);
         }
     }
+}
+
+/// Removes from each source's set what these versions added to it.
+fn without_those_of<T: Unit>(
+    mut sets: BTreeMap<String, RangeSet<T>>,
+    versions: &[VersionEntry],
+) -> BTreeMap<String, RangeSet<T>> {
+    for (source, added) in versions.iter().flat_map(VersionEntry::ids) {
+        sets.entry(source.clone()).and_modify(|it| *it = it.without(&added.cast()));
+    }
+    sets
 }

@@ -127,13 +127,11 @@ pub fn of_trades(
     } else {
         allowed.0 += Objective::ColdLag.thresholds().target;
     }
-    let all = IdSet::span(held.first().unwrap_or(TradeId(1)), held.last().unwrap_or(TradeId::ZERO));
     let hole = |ids| {
         let times = hot.ledger().times_around(source, ids);
         Hole { ids, times: *times.start()..times.end().saturating_add(Micros(1)) }
     };
-    let holes: Vec<Hole> =
-        all.without(&held).without(&evidence.not_issued).ranges().map(hole).collect();
+    let holes: Vec<Hole> = held.holes().without(&evidence.not_issued).ranges().map(hole).collect();
     let first = held.first().and_then(|first| evidence.times_us.range(first..).next());
     let live_from_us = first.map_or(Micros::MAX, |(_, at_us)| at_us.saturating_add(Micros(1)));
     let expired_before = history.proofs.expired_before();

@@ -4,7 +4,7 @@ use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::trade_id::TradeId;
 /// The lowest synthetic id, which is an id derived from the time of a trade that has no venue id. All venue ids are
 /// lower. Synthetic ids are negative in the table's signed column.
-const SYNTHETIC_ID_MIN: u64 = 1 << 63;
+const SYNTHETIC_ID_MIN: u64 = TradeId::VENUE_MAX.0 + 1;
 
 /// The number of low bits of a synthetic id that distinguish rows of the same microsecond.
 pub(crate) const SEQUENCE_BITS: u32 = 11;

@@ -30,7 +30,7 @@ impl CandleArchive for ArchivedCandles {
         let date = partition_date(at);
         let read = self.versions.run_query(move |store| {
             match store.lost_files_of(CANDLES, &date)?.is_empty() {
-                true => store.minutes(CANDLES),
+                true => store.sets(CANDLES),
                 false => Ok(BTreeMap::new()),
             }
         });

@@ -14,6 +14,7 @@ pub use imports::{IMPORTED_MINUTES, IdsBySource, MinutesBySource, STALE_MINUTES,
 
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
+use crate::ingest::range_set::{Span, Unit};
 use crate::storage::fenced_log::record::{BatchHeader, FieldReader, RecordError, read_header};
 use crate::storage::fenced_log::sqlite::{
     self, Checksummed, SharedStore, SqliteStore, TierTables, corrupt,
@@ -328,12 +329,11 @@ fn read_u64_column(row: &Row<'_>, column: usize) -> rusqlite::Result<u64> {
     row.get(column).map(i64::cast_unsigned)
 }
 
-fn decode_ids(bytes: &[u8]) -> impl Iterator<Item = IdRange> + '_ {
+fn decode_ids<T: Unit>(bytes: &[u8]) -> impl Iterator<Item = Span<T>> + '_ {
     let number = |bytes: &[u8]| bytes.try_into().map(u64::from_le_bytes).unwrap_or_default();
-    bytes.chunks_exact(16).map(move |pair| IdRange {
-        first: number(&pair[..8]).into(),
-        last: number(&pair[8..]).into(),
-    })
+    bytes
+        .chunks_exact(16)
+        .map(move |pair| Span { first: number(&pair[..8]).into(), last: number(&pair[8..]).into() })
 }
 
 impl SqliteStore<VersionTable> {
@@ -521,7 +521,7 @@ pub(crate) mod tests {
     }
 
     fn spans(store: &VersionStore) -> Vec<IdRange> {
-        store.ids("trades").unwrap().remove("kraken:BTC/USD").unwrap_or_default().ranges().collect()
+        store.trade_ids().unwrap().remove("kraken:BTC/USD").unwrap_or_default().ranges().collect()
     }
 
     #[test]

@@ -420,7 +420,7 @@ impl TierWriter for TableWriter {
 
     async fn begin(&mut self) -> Result<(), TierError> {
         let read = |store: &mut VersionStore| {
-            Ok((store.ids(TRADES)?, store.ownership()?.ids_owned_by(None)))
+            Ok((store.trade_ids()?, store.ownership()?.ids_owned_by(None)))
         };
         let (ids, imported_ids) =
             self.versions().run_query(read).await.map_err(WriterError::from)?;

@@ -16,7 +16,6 @@ use crate::tiers::warm::store::{CandleDigest, CandleStore, CandleTable};
 use cryptorun_client::session::state::ClockState;
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Position;
-use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_platform::spawn::Spawn;
 use cryptorun_platform::{boxed, lock};
 use std::ops::Range;
@@ -102,14 +101,12 @@ impl CandleStoreHandle {
         not_issued: &IdSet,
         times: Range<Micros>,
     ) -> (Vec<Candle>, Vec<Micros>) {
-        let mut held: IdSet = rows.iter().flat_map(|row| Vec::from(row.ids())).collect();
-        let (lowest, highest) =
-            (held.first().unwrap_or(TradeId::ZERO), held.last().unwrap_or(TradeId::ZERO));
-        held.insert_all(not_issued);
+        let held: IdSet = rows.iter().flat_map(|row| Vec::from(row.ids())).collect();
+        let missing = held.holes().without(not_issued);
         for row in &mut rows {
-            let first = row.first_trade_id.saturating_sub(1).max(lowest);
-            let last = row.last_trade_id.saturating_add(1).min(highest);
-            row.complete &= held.contains_all(IdRange { first, last });
+            let (first, last) =
+                (row.first_trade_id.saturating_sub(1), row.last_trade_id.saturating_add(1));
+            row.complete &= !missing.contains_any(IdRange { first, last });
         }
         let mut withheld = self.damage().open_times(source, &times);
         let quarantined = rows.extract_if(.., |row| row.clock == ClockState::Quarantined);

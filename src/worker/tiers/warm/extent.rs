@@ -12,7 +12,6 @@ use crate::tiers::warm::candle::{Candle, CandleState};
 use crate::tiers::warm::store::CandleStore;
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::position::Position;
-use cryptorun_core::types::trade_id::TradeId;
 use std::collections::BTreeMap;
 
 /// The maximum number of quarantined rows (written with an untrusted clock) that are listed. Further rows need no
@@ -56,10 +55,8 @@ impl Extents {
             };
             let newest = store.candles_latest(&source, Micros::ZERO, Micros::MAX, 3)?;
             let closed = newest.iter().rfind(|it| it.state != CandleState::Open);
-            let all =
-                IdSet::span(ids.first().unwrap_or(TradeId(1)), ids.last().unwrap_or(TradeId::ZERO));
             let mut holes = Vec::new();
-            for ids in all.without(&ids).without(&ledger.not_issued(&source)).ranges() {
+            for ids in ids.holes().without(&ledger.not_issued(&source)).ranges() {
                 let [before, after] = candles_around(store, &source, ids)?;
                 let end_us = after.map_or(Micros::MAX, |it| it.end_us());
                 holes.push(Hole {

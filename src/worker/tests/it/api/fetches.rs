@@ -417,7 +417,7 @@ async fn requested_trades_continue_under_the_next_holder() {
         .tables()
         .cold
         .versions
-        .run_query_blocking(|it| it.ids(TRADES))
+        .run_query_blocking(|it| it.trade_ids())
         .unwrap();
     assert_eq!(
         ids["kraken:XRP/USD"],
@@ -448,7 +448,7 @@ async fn long_absence_of_a_pair_is_fetched_into_the_tables_once() {
         *lab.kraken.listed.lock().unwrap() = issued();
     }
     let versions = workers.site(WEST).tables().cold.versions.clone();
-    let stored = versions.run_query_blocking(|it| it.ids(TRADES)).unwrap();
+    let stored = versions.run_query_blocking(|it| it.trade_ids()).unwrap();
     let fetches = lab.call(EAST, "GET", "fetches", &Value::Null).await.1;
     assert!(stored["kraken:SOL/USD"].contains_all(ids), "{ids:?} {stored:?} {fetches}");
     assert_eq!((fetches.as_array().unwrap().len(), &fetches[0]["state"]), (1, &json!("done")));

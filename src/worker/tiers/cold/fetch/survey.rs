@@ -9,7 +9,6 @@ use crate::ingest::ids::MinuteSpan;
 use crate::ingest::model::{IdRange, Source};
 use crate::ingest::sequence::SHORT_GAP_MAX_US;
 use crate::storage::fenced_log::store::StoreError;
-use crate::tiers::cold::TRADES;
 use crate::tiers::cold::versions::IdsBySource;
 use crate::tiers::ledger::Ledger;
 use crate::tiers::sources::SourceSet;
@@ -47,7 +46,7 @@ impl Survey {
         let FetchScope { sink, session, cold, ledger, sources } = scope;
         let read = cold
             .versions
-            .run_query(|store| Ok((store.external_spans(u64::MAX)?, store.ids(TRADES)?)));
+            .run_query(|store| Ok((store.external_spans(u64::MAX)?, store.trade_ids()?)));
         let (spans, trade_ids) = read.await?;
         let cluster_time = session.cluster_time();
         let retention = session.directive(sink.scope()).and_then(|it| it.retention);

@@ -70,7 +70,7 @@ async fn an_import_whose_audit_entry_fails_changes_nothing() {
     let imported = east.tables().cold.submit(sink, &east.shared.session, work, audit).await;
     assert!(matches!(imported, Err(BatchImportError::AuditFailed(_))), "{imported:?}");
     lab.run(10, &[]).await;
-    let ids = east.tables().cold.versions.run_query(|store| store.ids("trades")).await;
+    let ids = east.tables().cold.versions.run_query(|store| store.trade_ids()).await;
     assert!(ids.unwrap().is_empty());
 }
 

@@ -1,14 +1,11 @@
 //! Queries for the ids that a table holds. Trade ids are cached in memory, because coverage checks read them often.
 
-use super::cast_sets;
 use super::import_ledger::ImportLedger;
-use super::imports::MinutesBySource;
 use super::{
     REMOVED_IDS_PREFIX, SharedVersionStore, VersionEntry, VersionStore, decode_ids, read_u64_column,
 };
 use crate::ingest::ids::{IdSet, SourceIds};
-use crate::ingest::range_set::Span;
-use crate::ingest::range_set::Unit;
+use crate::ingest::range_set::{RangeSet, Span, Unit};
 use crate::storage::fenced_log::sqlite::RowObserver;
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::{EXTERNAL, TRADES, parse_source};
@@ -81,18 +78,25 @@ impl VersionEntry {
 }
 
 impl VersionStore {
-    /// Returns the ids that a table holds, by source.
-    pub fn ids(&self, table: &str) -> Result<BTreeMap<String, IdSet>, StoreError> {
-        if let Some(ids) = lock(&self.observer().0).ids.as_ref().filter(|_| table == TRADES) {
+    /// Returns the ids of the stored trades, by source.
+    pub fn trade_ids(&self) -> Result<BTreeMap<String, IdSet>, StoreError> {
+        if let Some(ids) = &lock(&self.observer().0).ids {
             return Ok(ids.clone());
         }
-        let ids = self.run_sql(|db| {
+        let ids = self.sets(TRADES)?;
+        lock(&self.observer().0).ids = Some(ids.clone());
+        Ok(ids)
+    }
+
+    /// Returns the sets with this name, by source. The name determines their unit.
+    pub fn sets<T: Unit>(&self, name: &str) -> Result<BTreeMap<String, RangeSet<T>>, StoreError> {
+        self.run_sql(|db| {
             // Verify the checksum first, because the writer drops every trade whose id is listed here.
-            super::recovery::IDS_TABLE.verify(db, Some(table))?;
+            super::recovery::IDS_TABLE.verify(db, Some(name))?;
             let all = "SELECT source, ids FROM ids WHERE name = ?1 ORDER BY seq, name, source";
             let mut query = db.prepare_cached(all)?;
-            let mut rows = query.query([table])?;
-            let mut all: BTreeMap<String, IdSet> = BTreeMap::new();
+            let mut rows = query.query([name])?;
+            let mut all = BTreeMap::<String, RangeSet<T>>::new();
             while let Some(row) = rows.next()? {
                 let (source, ranges) =
                     (row.get_ref(0)?.as_str()?, decode_ids(row.get_ref(1)?.as_blob()?));
@@ -105,16 +109,7 @@ impl VersionStore {
                 }
             }
             Ok(all)
-        })?;
-        if table == TRADES {
-            lock(&self.observer().0).ids = Some(ids.clone());
-        }
-        Ok(ids)
-    }
-
-    /// Returns the set of minutes with this name, by source.
-    pub fn minutes(&self, name: &str) -> Result<MinutesBySource, StoreError> {
-        Ok(cast_sets(self.ids(name)?))
+        })
     }
 
     /// Returns the total number of trades that versions have added.
@@ -140,10 +135,10 @@ impl StoredIds for SharedVersionStore {
     async fn stored_ids(&self) -> Result<SourceIds, StoreError> {
         // Skip unknown venues, which can come from imports.
         let live = |(name, ids): (String, IdSet)| Some((parse_source(&name)?, ids));
-        Ok(self.run_query(|store| store.ids(TRADES)).await?.into_iter().filter_map(live).collect())
+        Ok(self.run_query(|store| store.trade_ids()).await?.into_iter().filter_map(live).collect())
     }
 }
 
 pub fn ranges<T: Unit>(spans: &[IdSpan]) -> impl Iterator<Item = Span<T>> + '_ {
-    spans.iter().map(|span| Span { first: span.first.into(), last: span.last.into() })
+    spans.iter().copied().map(Span::from)
 }

@@ -112,7 +112,7 @@ impl VersionStore {
         let mut all: Vec<_> = self.read_ledger(|it| it.records.values().cloned().collect())?;
         let has_reverts = all.iter().any(|it| it.status.reverted_by.is_some());
         let ownership = if has_reverts { self.ownership()? } else { Default::default() };
-        let stale = self.minutes(STALE_MINUTES)?;
+        let stale = self.sets(STALE_MINUTES)?;
         for record in &mut all {
             let has_rows =
                 record.candle_partitions.is_some() || ownership.owns_any(&record.status.id);
@@ -151,7 +151,7 @@ impl VersionStore {
 
     fn update_ledger(&self, ledger: &mut ImportLedger) -> Result<(), StoreError> {
         let mut numbers = RangeSet::new();
-        self.ids(IMPORT_VERSIONS)?.values().for_each(|it| numbers.insert_all(&it.cast()));
+        self.sets(IMPORT_VERSIONS)?.values().for_each(|it| numbers.insert_all(it));
         let numbers = RangeSet::span(ledger.trade_versions, u64::MAX).within(&numbers);
         for number in numbers.ranges().flat_map(|it| it.first..=it.last) {
             self.versions_by_number(&RangeSet::span(number, number))?

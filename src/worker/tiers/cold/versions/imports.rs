@@ -104,7 +104,7 @@ pub(super) fn put(
 
 impl VersionStore {
     pub fn ownership(&self) -> Result<ImportOwnership, StoreError> {
-        self.ids(OWNED_IDS).map(ImportOwnership)
+        self.sets(OWNED_IDS).map(ImportOwnership)
     }
 
     /// Returns the minutes whose candles needed a rebuild before the `latest` versions were written.
@@ -112,7 +112,7 @@ impl VersionStore {
         &self,
         latest: &[VersionEntry],
     ) -> Result<MinutesBySource, StoreError> {
-        let mut stale = self.minutes(STALE_MINUTES)?;
+        let mut stale = self.sets(STALE_MINUTES)?;
         for (source, rebuilt) in latest.iter().flat_map(|it| it.version.note.rebuilt()) {
             let minutes = stale.entry(source.clone()).or_default();
             ranges(rebuilt).for_each(|range| minutes.insert_range(range));
@@ -122,7 +122,7 @@ impl VersionStore {
 
     /// Returns the versions that added or removed an import's trades.
     pub fn versions_of_import(&self, id: &str) -> Result<Vec<VersionEntry>, StoreError> {
-        self.versions_by_number(&self.ids(IMPORT_VERSIONS)?.remove(id).unwrap_or_default().cast())
+        self.versions_by_number(&self.sets(IMPORT_VERSIONS)?.remove(id).unwrap_or_default())
     }
 
     pub(super) fn versions_by_number(

@@ -33,23 +33,18 @@ impl TableWriter {
         self.begin_candles().await?;
         if let Some(SampleCursors { quotes, liquidity, schedule }) = &mut self.samples {
             schedule.make_due();
-            quotes.resume(
-                &self.cold.versions.run_query(|store| store.ids(QUOTES).map(cast_sets)).await?,
-            );
-            liquidity.resume(
-                &self.cold.versions.run_query(|store| store.ids(LIQUIDITY).map(cast_sets)).await?,
-            );
+            quotes.resume(&self.cold.versions.run_query(|store| store.sets(QUOTES)).await?);
+            liquidity.resume(&self.cold.versions.run_query(|store| store.sets(LIQUIDITY)).await?);
         }
         Ok(())
     }
 
     async fn begin_candles(&mut self) -> Result<(), WriterError> {
         let Some(closed) = &mut self.closed_candles else { return Ok(()) };
-        let known = self.cold.versions.run_query(|store| store.ids(CANDLES)).await?;
+        let known = self.cold.versions.run_query(|store| store.sets::<u64>(CANDLES)).await?;
         let is_token = |name: &String| name.parse::<Token>().is_ok();
-        let (records, whole): (IdsBySource, IdsBySource) =
-            known.into_iter().partition(|(name, _)| is_token(name));
-        closed.resume(cast_sets(records));
+        let (records, whole) = known.into_iter().partition(|(name, _)| is_token(name));
+        closed.resume(records);
         self.rollup.resume(cast_sets(whole));
         Ok(())
     }
@@ -63,8 +58,7 @@ impl TableWriter {
         let Some(NewClosedCandles { rows, records, progress }) = closed.take().await? else {
             return Ok(Vec::new());
         };
-        let imported =
-            self.cold.versions.run_query(|store| store.minutes(IMPORTED_MINUTES)).await?;
+        let imported = self.cold.versions.run_query(|store| store.sets(IMPORTED_MINUTES)).await?;
         let summed = match self.rollup.add_minutes(rows, progress, &imported, &self.copier).await {
             Err(error @ (WriterError::Store(_) | WriterError::Stopped)) => return Err(error),
             summed => {

@@ -84,7 +84,7 @@ impl TableWriter {
     /// Returns, by source, the minutes that the warm tier has supplied up to the end of the day containing `at_us`.
     async fn minutes_up_to(&self, at_us: Micros) -> Result<MinutesBySource, WriterError> {
         let end = Interval::Day.floor(at_us).minute() + Interval::Day.minutes();
-        let mut all = self.versions().run_query(|store| store.minutes(CANDLES)).await?;
+        let mut all = self.versions().run_query(|store| store.sets(CANDLES)).await?;
         all.retain(|name, _| name.parse::<Token>().is_err());
         all.values_mut()
             .for_each(|minutes| *minutes = minutes.within(&MinuteSet::span(Minute::ZERO, end - 1)));

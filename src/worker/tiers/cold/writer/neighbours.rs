@@ -24,7 +24,7 @@ impl TableWriter {
         added: &IdsBySource,
         mut stale: MinutesBySource,
     ) -> Result<MinutesBySource, WriterError> {
-        let stored = self.versions().run_query(|store| store.ids(TRADES)).await?;
+        let stored = self.versions().run_query(|store| store.trade_ids()).await?;
         let mut wanted = neighbour_ids(added, &stored);
         for (source, ids) in &mut wanted {
             let known = self.writing.as_ref().and_then(|it| it.last_imported.get(source));

@@ -172,7 +172,7 @@ impl RebuildStep {
         proofs: BTreeMap<String, (WallTime, IdSet)>,
         now_us: Micros,
     ) -> Result<Option<Self>, StoreError> {
-        let (mut stale, latest) = (store.minutes(STALE_MINUTES)?, WallTime(u64::MAX));
+        let (mut stale, latest) = (store.sets(STALE_MINUTES)?, WallTime(u64::MAX));
         boundaries
             .into_iter()
             .for_each(|(source, minutes)| stale.entry(source).or_default().insert_all(&minutes));
@@ -221,7 +221,7 @@ impl RebuildStep {
             return Ok(None);
         }
         let (stored_ids, imported_ids, live_minutes) =
-            (store.ids(TRADES)?, store.ownership()?.ids_owned_by(None), store.minutes(CANDLES)?);
+            (store.trade_ids()?, store.ownership()?.ids_owned_by(None), store.sets(CANDLES)?);
         Ok(Some(Self {
             days,
             has_more: next.is_some(),
@@ -466,8 +466,7 @@ impl RebuildStep {
                     has_imported: false,
                 });
             rows.clone().skip(1).for_each(|row| summed.sum.add(trades.row(row)));
-            for span in id_spans(&trades.ids()[rows]) {
-                let ids = IdRange { first: TradeId(span.first), last: TradeId(span.last) };
+            for ids in id_spans(&trades.ids()[rows]).map(IdRange::from) {
                 summed.has_live |= !imported.is_some_and(|it| it.contains_all(ids));
                 summed.has_imported |= imported.is_some_and(|it| it.contains_any(ids));
             }

@@ -22,7 +22,6 @@ use cryptorun_archive::tables::trades::synthetic_ids::is_synthetic_id;
 use cryptorun_archive::tables::trades::{self, TradeRun, id_spans};
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::token::Token;
-use cryptorun_core::types::trade_id::TradeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -103,7 +102,7 @@ impl TableWriter {
                 let versions = store.versions_of_import(&import)?.into_iter();
                 days.extend(versions.flat_map(|it| it.version.files).map(|file| file.date));
             }
-            Ok((days, all_trade_files(store)?, store.ids(TRADES)?))
+            Ok((days, all_trade_files(store)?, store.trade_ids()?))
         });
         let (days, all_files, stored_ids) = read.await?;
         let selection = Selection::of_sources(removal.ids.keys());
@@ -202,12 +201,10 @@ impl RemovalStep {
                 // Record only real trade ids here. The time-based ids of rows without a trade id are removed as whole
                 // ranges in the last step.
                 let released = self.ids.entry(source).or_default();
-                for span in id_spans(&found).filter(|it| !is_synthetic_id(TradeId(it.first))) {
-                    released.insert_range(IdRange {
-                        first: TradeId(span.first),
-                        last: TradeId(span.last),
-                    });
-                }
+                let spans = id_spans(&found).map(IdRange::from);
+                spans
+                    .filter(|it| !is_synthetic_id(it.first))
+                    .for_each(|it| released.insert_range(it));
             }
         }
         if count > 0 && count < file.rows {
