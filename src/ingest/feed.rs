@@ -23,8 +23,8 @@ use super::sequence::TradeIdAndTime;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FeedEvent {
     Trade(Trade, Via),
-    /// The connection has received data up to the venue's time `at_us`, so earlier candles may close. Trades may still
-    /// be missing: a pair's trades can stop arriving while the connection stays up.
+    /// The connection expects no further trade before the venue's time `at_us`, so earlier candles close. Trades may
+    /// still be missing: a pair's trades can stop arriving while the connection stays up.
     Watermark {
         source: Source,
         at_us: Micros,

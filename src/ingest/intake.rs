@@ -29,6 +29,7 @@ use super::decimal::DecimalError;
 use super::delay::DelayEstimator;
 use super::feed::{BookGap, ConnectionPhase, FeedEvent, FeedReport, UnreadableFrame};
 use super::lag::LagAllowance;
+use super::lateness::Lateness;
 use super::model::{Source, Symbol, Trade};
 use super::pace::MessageBudget;
 use super::region_updates::RegionUpdate;
@@ -153,6 +154,11 @@ pub struct Intake {
     witness: Witness,
     /// The latest venue time received on this connection.
     latest_venue_time_us: Micros,
+    lateness: Lateness,
+    /// How far the watermarks trail the venue's time, as of the last tick.
+    wait_us: Micros,
+    /// The time to which the watermarks were last advanced.
+    watermark_us: Micros,
     next_ping: BootTime,
     /// When to start preparing a replacement connection.
     replace_at: Option<BootTime>,
@@ -190,6 +196,9 @@ impl Intake {
             list_lag: LagAllowance::new(LIST_LAG_US),
             witness: Witness::default(),
             latest_venue_time_us: Micros::ZERO,
+            lateness: Lateness::default(),
+            wait_us: Micros::ZERO,
+            watermark_us: Micros::ZERO,
             next_ping: BootTime::default(),
             replace_at: None,
             delay: DelayEstimator::default(),
@@ -266,6 +275,7 @@ impl Intake {
             }
         }
         (self.delay, self.list_lag) = (before.delay, before.list_lag);
+        (self.lateness, self.wait_us) = (before.lateness, before.wait_us);
         let is_requested = std::mem::replace(&mut self.bulk, before.bulk).is_requested;
         self.bulk.is_requested = is_requested;
         self.report_counters.add_counters(&before.report_counters);
@@ -302,6 +312,12 @@ impl Intake {
             self.on_venue_event(now, event, out);
         }
         self.events = events; // Reuse the allocation for the next frame.
+        // A minute does not wait for the next tick.
+        if self.watermark_us > Micros::ZERO
+            && self.next_watermark_us().minute() > self.watermark_us.minute()
+        {
+            self.advance_watermarks(now, out);
+        }
         if !only_data {
             self.run_due_work(now, out);
         }
@@ -371,8 +387,11 @@ impl Intake {
             VenueEvent::ListingComplete => self.on_streamed_listing_complete(now),
             VenueEvent::Trades { trades, snapshot } => {
                 self.record_market_data(now);
-                if let Some(last) = trades.last().filter(|_| !snapshot) {
+                if let Some((first, last)) = trades.first().zip(trades.last()).filter(|_| !snapshot)
+                {
                     self.delay.record(now, last.at_us);
+                    let late_us = self.latest_venue_time_us.saturating_sub(first.at_us);
+                    self.lateness.record(now.boot, late_us);
                 }
                 for trade in trades {
                     self.advance_venue_time(now, trade.at_us);
@@ -405,6 +424,19 @@ impl Intake {
             self.latest_venue_time_us.max(now.plausible_venue_time(at_us).unwrap_or(Micros::ZERO));
     }
 
+    /// Returns the venue time before which this connection expects no further trade.
+    fn next_watermark_us(&self) -> Micros {
+        self.latest_venue_time_us.saturating_sub(self.wait_us)
+    }
+
+    fn advance_watermarks(&mut self, now: Now, out: &mut Actions) {
+        self.watermark_us = self.next_watermark_us();
+        let listed_us = self.listing.up_to_date_as_of(self.watermark_us);
+        for stream in self.streams.values_mut() {
+            stream.advance_watermark(now.boot, self.watermark_us, listed_us, out);
+        }
+    }
+
     /// Handles timeouts, pings, watermarks and retries. Called a few times a second.
     pub fn tick(&mut self, now: Now, out: &mut Actions) {
         if self.phase == ConnectionPhase::Disconnected {
@@ -420,10 +452,8 @@ impl Intake {
             self.next_ping = now.boot + PING_EVERY;
             out.extend(self.venue.ping().map(IntakeAction::Send));
         }
-        let listed_us = self.listing.up_to_date_as_of(self.latest_venue_time_us);
-        for stream in self.streams.values_mut() {
-            stream.advance_watermark(now.boot, self.latest_venue_time_us, listed_us, out);
-        }
+        self.wait_us = self.lateness.wait_us();
+        self.advance_watermarks(now, out);
         self.refresh_listing(now, out);
         self.confirm_quiet_pairs(now, out);
         self.run_due_work(now, out);

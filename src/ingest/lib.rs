@@ -25,6 +25,7 @@ pub mod history;
 pub mod ids;
 pub mod intake;
 mod lag;
+mod lateness;
 pub mod liquidity;
 pub mod model;
 mod next_connection;

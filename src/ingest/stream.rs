@@ -29,7 +29,7 @@ use gaps::OpenGap;
 use renumbering::Renumbering;
 use subscription::Subscription;
 
-/// The minimum distance between watermarks. More frequent ones would only fill the event log.
+/// The minimum distance between watermarks within a minute. More frequent ones would only fill the event log.
 const WATERMARK_STEP_US: Micros = Micros(500_000);
 
 #[derive(Debug)]
@@ -320,7 +320,7 @@ impl Stream {
         }
     }
 
-    /// Advances the pair's watermark to `stream_us`, the latest venue time on this connection. If the venue has halted
+    /// Advances the pair's watermark to `stream_us`, the venue time that this connection has reached. If the venue has halted
     /// the pair, uses `listed_us` instead, the time at which the venue's list last showed the halt.
     pub fn advance_watermark(
         &mut self,
@@ -344,7 +344,8 @@ impl Stream {
     }
 
     fn move_watermark_to(&mut self, now: BootTime, at_us: Micros, out: &mut Actions) {
-        let moves = at_us >= self.report.watermark_us.saturating_add(WATERMARK_STEP_US);
+        let last_us = self.report.watermark_us;
+        let moves = at_us >= last_us.saturating_add(WATERMARK_STEP_US).min(last_us.minute().end());
         if moves && !self.is_watermark_blocked(now) {
             self.report.watermark_us = at_us;
             if self.is_latest_trade_known {

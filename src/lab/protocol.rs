@@ -117,6 +117,15 @@ pub enum VenueFault {
         ms: u64,
         delay_ms: u64,
     },
+    /// For `ms`, each frame of market data is sent `min_ms` to `max_ms` late. A pair's frames keep their order.
+    Delay {
+        venue: Exchange,
+        ms: u64,
+        min_ms: u32,
+        max_ms: u32,
+        /// The delayed frames, or `None` for both kinds.
+        channel: Option<VenueChannel>,
+    },
     /// Requests are rejected with an HTTP status and open connections are closed, while trading continues.
     Block {
         venue: Exchange,
@@ -272,6 +281,7 @@ impl VenueFault {
             | Self::Pair { .. }
             | Self::SkipIds { .. }
             | Self::LateAcks { .. }
+            | Self::Delay { .. }
             | Self::List { .. }
             | Self::Delist { .. }
             | Self::Block { .. } => None,

@@ -83,6 +83,7 @@ const WARM_LAYERS: &[&str] = &[
     "retention",
     "reconcile",
     "followed_symbols",
+    "schedule",
     "feeder",
     "validator",
 ];

@@ -16,8 +16,7 @@ use std::time::Duration;
 const STREAM_LAG_MAX: Duration = Duration::from_secs(2);
 
 /// A heartbeat's timestamp advances the watermark only if market data arrived at most this long ago, because a stalled
-/// venue may still send heartbeats. This is shorter than the time that candles wait for late trades, so no candle
-/// closes while the venue withholds trades.
+/// venue may still send heartbeats.
 const HEARTBEAT_TIME_VALID_FOR: Duration = Duration::from_secs(2);
 
 /// The number of consecutive stalls after which the venue counts as down, even if it accepts new connections.

@@ -4,6 +4,7 @@
 //! is Kraken. Each venue's module handles its requests. Frame faults are applied per connection, so one client can lose
 //! frames that another receives.
 
+mod delays;
 mod frame_faults;
 
 use super::limits::Limit;
@@ -15,6 +16,7 @@ use super::{binance, coinbase, kraken, okx};
 use crate::protocol::{Exchange, VenueChannel, VenueFault};
 use axum::http::StatusCode;
 use cryptorun_platform::clock::BootTime;
+use delays::DelayedFrames;
 use frame_faults::FrameFaults;
 use futures_util::{SinkExt, StreamExt};
 use serde_json::json;
@@ -77,6 +79,7 @@ pub struct SimulatorSession {
     ends_at: Option<Instant>,
     stalled_until: BootTime,
     faults: FrameFaults,
+    delayed_frames: DelayedFrames,
     /// Requests that a fault delays, each with the time at which it is handled.
     delayed_requests: VecDeque<(Instant, String)>,
     last_delay: Duration,
@@ -106,6 +109,7 @@ pub async fn serve(
         has_status_subscription: false,
         sequence: 0,
         faults: FrameFaults::default(),
+        delayed_frames: DelayedFrames::default(),
         delayed_requests: VecDeque::new(),
         last_delay: Duration::ZERO,
     };
@@ -182,6 +186,7 @@ impl SimulatorSession {
                 return;
             }
         }
+        self.delayed_frames.faults = self.shared.frame_delays(self.client.exchange);
         let end = loop {
             let delayed_until = self.delayed_requests.front().map(|(due, _)| *due);
             let step = tokio::select! {
@@ -192,6 +197,7 @@ impl SimulatorSession {
                     Some((_, text)) => self.handle_request(&text).await,
                     None => Ok(()),
                 },
+                () = sleep_until_or_forever(self.delayed_frames.next_due()) => self.publish_delayed().await,
                 event = self.events.recv() => match self.publish(event).await {
                     Ok(()) => self.publish_pending(EVENTS_PER_WRITE_MAX).await,
                     failed => failed,
@@ -291,6 +297,21 @@ impl SimulatorSession {
     }
 
     async fn publish(&mut self, event: Result<MarketEvent, RecvError>) -> SessionResult {
+        let (now, seed) = (self.shared.clock.boot(), self.connection_id);
+        match event.map(|it| self.delayed_frames.pass(it, now, seed)).transpose() {
+            Some(event) => self.publish_now(event).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn publish_delayed(&mut self) -> SessionResult {
+        while let Some(event) = self.delayed_frames.pop_due() {
+            self.publish_now(Ok(event)).await?;
+        }
+        Ok(())
+    }
+
+    async fn publish_now(&mut self, event: Result<MarketEvent, RecvError>) -> SessionResult {
         let is_kraken = self.client.exchange == Exchange::Kraken;
         match event {
             Ok(MarketEvent::Book(frame)) => self.publish_book(&frame).await,
@@ -399,6 +420,9 @@ impl SimulatorSession {
         match fault {
             VenueFault::Stall { .. } => {
                 self.stalled_until = self.shared.stalled_until(&self.client);
+            }
+            VenueFault::Delay { .. } => {
+                self.delayed_frames.faults = self.shared.frame_delays(self.client.exchange);
             }
             VenueFault::Disconnect { .. } => {
                 Counters::add(&self.shared.counters.disconnected, 1);

@@ -198,6 +198,13 @@ impl SimulatorState {
         })
     }
 
+    /// Returns the faults that delay a venue's frames, each with its end.
+    pub fn frame_delays(&self, exchange: Exchange) -> Vec<(VenueFault, BootTime)> {
+        let is_delay =
+            |it: &VenueFault| matches!(it, VenueFault::Delay { venue, .. } if *venue == exchange);
+        self.timed_faults().iter().filter(|it| is_delay(&it.0)).cloned().collect()
+    }
+
     pub fn inject_fault(&self, fault: VenueFault) -> Result<VenueFaultResponse, FaultError> {
         Counters::add(&self.counters.faults_injected, 1);
         tracing::info!(venue = self.name, ?fault, "fault ordered");
@@ -228,6 +235,10 @@ impl SimulatorState {
             }
             VenueFault::LateAcks { ms, .. } | VenueFault::Rest { ms, .. } => {
                 self.add_timed_fault(&fault, *ms)
+            }
+            VenueFault::Delay { venue, ms, .. } => {
+                self.add_timed_fault(&fault, *ms);
+                self.market(*venue).relay_fault(fault.clone());
             }
             VenueFault::Block { status, .. } if !(400..600).contains(status) => {
                 return Err(FaultError::NotAnErrorStatus(*status));

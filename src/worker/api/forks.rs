@@ -2,7 +2,7 @@
 
 use super::{ApiCall, ApiResult, ScopeData, ScopeHandle, ScopeQuery, warm};
 use crate::replication::forks;
-use crate::tiers::cold::{EXTERNAL, TRADES, writer};
+use crate::tiers::cold::{EXTERNAL, writer};
 use crate::tiers::warm::candle::{Candle, CandleState};
 use crate::tiers::warm::reconcile::{self, MinuteMerge};
 use axum::Json;

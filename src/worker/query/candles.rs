@@ -11,8 +11,9 @@ use crate::ingest::ids::IdSet;
 use crate::ingest::ids::MinuteSet;
 use crate::ingest::ids::MinuteSpan;
 use crate::ingest::model::Source;
+use crate::storage::fenced_log::proofs::Closing;
 use crate::tiers::cold;
-use crate::tiers::cold::closed::{self, first_unclosed_minute, to_table_candle};
+use crate::tiers::cold::closed::{self, to_table_candle};
 use crate::tiers::hot::HotTier;
 use crate::tiers::quality::{Timeline, minutes_of, times_between};
 use crate::tiers::warm::candle::Candle;
@@ -44,6 +45,8 @@ pub struct CandleReader {
     /// The warm scope's log position when the quality of each source was determined. The candles read later are at
     /// least this new.
     pub position: Position,
+    /// How far the minutes had closed then.
+    pub closing: Closing,
     /// Whether the warm scope's records state how far each source's trades are complete. Records of releases before
     /// 0.4.0 do not.
     has_completeness_proofs: bool,
@@ -97,7 +100,7 @@ impl CandleReader {
     ) -> Result<Self, QueryError> {
         let (mut live_sources, mut position, mut has_completeness_proofs) =
             (Vec::new(), Position::START, false);
-        let mut expired_before_us = Micros::ZERO;
+        let (mut expired_before_us, mut closing) = Default::default();
         if let Some((candles, followed)) = &warm {
             let extents = candles.extents(hot.ledger())?;
             (position, has_completeness_proofs) =
@@ -105,12 +108,12 @@ impl CandleReader {
             expired_before_us = extents.proofs.expired_before().micros();
             let fork = candles.isolated_rows().freshness().filter(|_| with_fork);
             let proofs = fork.as_ref().map_or(&extents.proofs, |(proofs, _)| proofs);
+            closing = proofs.closing();
             let sources: BTreeSet<&Source> = extents.sources.keys().chain(followed).collect();
             for source in sources.into_iter().filter(|it| is_source_selected(selection, it)) {
                 let (extent, proof) = (extents.sources.get(source), proofs.get(source));
                 let damaged = candles.damage().open_times(source, &(Micros::ZERO..Micros::MAX));
-                let by_watermark =
-                    proof.map_or(Micros::ZERO, |it| first_unclosed_minute(it.watermark).start());
+                let by_watermark = proof.map_or(Micros::ZERO, |it| it.closed_before().start());
                 let stored = (extent, proofs);
                 let timeline = timelines::of_candles(
                     hot,
@@ -147,6 +150,7 @@ impl CandleReader {
             live_sources,
             table_sources,
             position,
+            closing,
             has_completeness_proofs,
             revised_minutes,
             now_us,

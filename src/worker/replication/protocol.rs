@@ -6,8 +6,8 @@
 //! - `FORKS` returns a sink's fork records.
 //! - `ROWS` pages through a snapshot of all rows, for a sink that needs records which were deleted.
 //!
-//! Requests and response headers are JSON. Records follow as the exact bytes that are hashed. Files that records refer
-//! to are sent in streams (`cold/transfer.rs`).
+//! Requests and response headers are JSON. Records follow in one zstd frame, as the exact bytes that are hashed.
+//! Files that records refer to are sent in streams (`cold/transfer.rs`).
 
 use crate::storage::fenced_log::record::{BatchHeader, RecordError, decode_header};
 use bytes::Bytes;
@@ -19,6 +19,7 @@ use cryptorun_core::types::token::Token;
 use cryptorun_platform::net::ServiceError;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::io::Read;
 
 pub const PING: u8 = 1;
 pub const POSITION: u8 = 2;
@@ -38,6 +39,10 @@ pub const VENUE_FACTS: u8 = 12;
 
 /// Size limit for the records in one response. The frame limit is 16 MiB.
 pub const RESPONSE_BYTES_MAX: usize = 4 << 20;
+/// The most bytes that a response may decompress to.
+const RECORDS_BYTES_MAX: u64 = 32 << 20;
+/// Candles shrink to a third at this level, and higher ones would delay them.
+const ZSTD_LEVEL: i32 = 1;
 /// The longest time that a fetch waits for new records.
 pub const WAIT_MS_MAX: u64 = 5_000;
 
@@ -121,6 +126,8 @@ pub enum ProtocolError {
     Json { context: &'static str, cause: String },
     #[error("a response of {len} bytes is truncated at {at}")]
     Truncated { len: usize, at: usize },
+    #[error("cannot decompress the records: {0}")]
+    Compression(String),
     #[error("{0} without a header")]
     NoHeader(&'static str),
     #[error(transparent)]
@@ -150,19 +157,35 @@ pub fn decode_request<T: DeserializeOwned>(body: &Bytes) -> Result<T, ProtocolEr
 }
 
 pub fn encode_response(head: &SinkHead, records: &[Bytes]) -> Bytes {
-    let head = serde_json::to_vec(head).unwrap_or_default();
-    let size = 4 + head.len() + records.iter().map(|r| 4 + r.len()).sum::<usize>();
-    let mut out = Vec::with_capacity(size);
-    for part in std::iter::once(head.as_slice()).chain(records.iter().map(|r| r.as_ref())) {
+    let head = Bytes::from(serde_json::to_vec(head).unwrap_or_default());
+    let compress = || zstd::bulk::compress(&join(records), ZSTD_LEVEL).unwrap_or_default().into();
+    join(&Vec::from_iter([head].into_iter().chain((!records.is_empty()).then(compress))))
+}
+
+pub fn decode_response(body: &Bytes) -> Result<(SinkHead, Vec<Bytes>), ProtocolError> {
+    let mut parts = split(body)?.into_iter();
+    let head = parts.next().ok_or(ProtocolError::NoHeader("a response"))?;
+    let mut records = Vec::new();
+    if let Some(frame) = parts.next() {
+        zstd::Decoder::with_buffer(&*frame)
+            .and_then(|it| it.take(RECORDS_BYTES_MAX).read_to_end(&mut records))
+            .map_err(|error| ProtocolError::Compression(error.to_string()))?;
+    }
+    Ok((decode_json(&head, "invalid response header")?, split(&records.into())?))
+}
+
+/// Puts each part after its length.
+fn join(parts: &[Bytes]) -> Bytes {
+    let mut out = Vec::with_capacity(parts.iter().map(|it| 4 + it.len()).sum());
+    for part in parts {
         out.extend(u32::try_from(part.len()).unwrap_or(u32::MAX).to_le_bytes());
         out.extend_from_slice(part);
     }
     out.into()
 }
 
-pub fn decode_response(body: &Bytes) -> Result<(SinkHead, Vec<Bytes>), ProtocolError> {
-    let mut parts = Vec::new();
-    let mut at = 0;
+fn split(body: &Bytes) -> Result<Vec<Bytes>, ProtocolError> {
+    let (mut parts, mut at) = (Vec::new(), 0);
     while at < body.len() {
         let broken = || ProtocolError::Truncated { len: body.len(), at };
         let len = body.get(at..at + 4).and_then(|b| b.try_into().ok()).map(u32::from_le_bytes);
@@ -171,8 +194,7 @@ pub fn decode_response(body: &Bytes) -> Result<(SinkHead, Vec<Bytes>), ProtocolE
         parts.push(body.slice(at + 4..end));
         at = end;
     }
-    let (head, records) = parts.split_first().ok_or(ProtocolError::NoHeader("a response"))?;
-    Ok((decode_json(head, "invalid response header")?, records.to_vec()))
+    Ok(parts)
 }
 
 pub fn encode_page(

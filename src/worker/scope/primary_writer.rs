@@ -1,8 +1,8 @@
 //! The holder's write loop: writes a scope for one epoch, as long as its lease is valid.
 //!
 //! The epoch start is written immediately, so that a switchover's pause does not last until the first full batch. The
-//! backlog follows immediately, and then one batch per interval, or a heartbeat if there are no rows. A drain stops
-//! input and writes a barrier as the token's last record. The writer resumes by its own clock if no further directive
+//! backlog follows immediately, and then one batch per interval, or a heartbeat if there are no rows. Rows that
+//! readers await are written in between. A drain stops input and writes a barrier as the token's last record. The writer resumes by its own clock if no further directive
 //! arrives and no handover was sent.
 //!
 //! Invariants:
@@ -29,7 +29,7 @@ use cryptorun_platform::clock::BootTime;
 use futures_util::future::OptionFuture;
 use std::time::Duration;
 use tokio::sync::oneshot;
-use tokio::time::MissedTickBehavior;
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 /// How long the scope stays reserved for this worker after it releases the lease in a planned shutdown.
@@ -127,20 +127,29 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
         }
         self.report_role(SinkRole::Primary);
         self.tier.begin().await?;
-        let mut tick = tokio::time::interval(self.context.seal_every);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut next_batch_at, interval) = (Instant::now(), self.context.seal_every);
         let import_waiting =
             self.tier.maintenance().map(|it| it.import_waiting()).unwrap_or_default();
         loop {
             if let Some(end) = self.check_lease_and_directive().await? {
                 return Ok(end);
             }
+            let prompt = self.tier.prompt_writer().filter(|_| self.drain_state.is_none());
+            let prompt_at = prompt.and_then(|it| it.next_write_at());
             tokio::select! {
                 () = stop.cancelled() => return self.release().await,
                 input = next_input(self.tier), if self.drain_state.is_none() => {
                     process_input(self.tier, input?).await?;
                 }
-                _ = tick.tick() => {
+                Some(()) = OptionFuture::from(prompt_at.map(sleep_until)) => {
+                    if !self.write_awaited_rows().await? {
+                        // The batches of a minute end just after the next one closes, which then replaces the last.
+                        next_batch_at = Instant::now() + interval + interval / 20;
+                        self.write_next_batch().await?;
+                    }
+                }
+                () = sleep_until(next_batch_at) => {
+                    next_batch_at = Instant::now() + interval;
                     self.write_next_batch().await?;
                     self.run_maintenance().await?;
                     if self.context.status.send_if_modified(|it| it.write_failure.take().is_some()) {
@@ -262,12 +271,25 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
         loop {
             self.drain_input().await?;
             let pending = self.tier.drain(self.watermark(), self.token).await?;
-            let kind = if pending.row_count == 0 { BatchKind::Heartbeat } else { BatchKind::Data };
-            self.write(kind, pending).await?;
+            self.write_rows(pending).await?;
             if !self.has_backlog() {
                 return Ok(());
             }
         }
+    }
+
+    /// Returns `false` without writing if readers await a whole batch.
+    async fn write_awaited_rows(&mut self) -> Result<bool, TierError> {
+        self.drain_input().await?;
+        let before = self.watermark();
+        let Some(writer) = self.tier.prompt_writer() else { return Ok(false) };
+        let Some(pending) = writer.drain_awaited(before).await? else { return Ok(false) };
+        self.write_rows(pending).await.map(|()| true)
+    }
+
+    async fn write_rows(&mut self, pending: PendingWrite) -> Result<(), TierError> {
+        let kind = if pending.row_count == 0 { BatchKind::Heartbeat } else { BatchKind::Data };
+        self.write(kind, pending).await
     }
 
     async fn drain_input(&mut self) -> Result<(), TierError> {

@@ -17,6 +17,7 @@ use futures_util::future::BoxFuture;
 use std::error::Error;
 use std::sync::Arc;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 #[derive(Debug, thiserror::Error)]
@@ -95,6 +96,10 @@ pub trait TierWriter: Send + 'static {
         None
     }
 
+    fn prompt_writer(&mut self) -> Option<&mut dyn PromptWriter> {
+        None
+    }
+
     fn forks(&mut self) -> Option<&mut dyn ForkMerger<Self::ForkData>> {
         None
     }
@@ -133,6 +138,15 @@ pub trait EventReader: Send {
 
     /// Acknowledges the events whose trades are now in the replicated chain.
     async fn acknowledge_replicated(&mut self) -> Result<(), TierError>;
+}
+
+/// A tier whose readers wait for some rows, which are therefore written between the periodic batches.
+#[async_trait]
+pub trait PromptWriter: Send {
+    fn next_write_at(&self) -> Option<Instant>;
+
+    /// Works like [`TierWriter::drain`] for the awaited rows alone. Returns `None` if a whole batch is awaited.
+    async fn drain_awaited(&mut self, before: WallTime) -> Result<Option<PendingWrite>, TierError>;
 }
 
 /// A tier whose forks hold rows that can be merged back.

@@ -7,7 +7,7 @@ use crate::ingest::model::Source;
 use crate::ingest::sequence::TradeIdAndTime;
 use crate::storage::event_log::LoggedEvent;
 use crate::storage::fenced_log::fence::Sink;
-use crate::storage::fenced_log::proofs::{Proofs, SourceProof};
+use crate::storage::fenced_log::proofs::{Closing, Proofs, SourceProof};
 use crate::tiers::ledger::Ledger;
 use crate::tiers::sources::ScopeSources;
 use cryptorun_client::session::state::SessionState;
@@ -128,6 +128,15 @@ impl Prover {
             (watermark.0 > 0 || !set.changes.added.contains_key(source)).then_some(watermark)
         };
         set.current.iter().filter_map(of).min().unwrap_or_default()
+    }
+
+    /// Returns how far the events read so far close the minutes of the sources that have a proof.
+    pub fn closing(&self) -> Closing {
+        let advanced = |(source, proof): (&Source, &SourceProof)| {
+            let observed = self.observed.get(source).map(|it| it.watermark).unwrap_or_default();
+            SourceProof { watermark: proof.watermark.max(observed), ..*proof }
+        };
+        Closing::of(Vec::from_iter(self.proofs.sources().map(advanced)).into_iter())
     }
 
     /// Returns the current retention cutoff, if the scope has a retention.

@@ -14,6 +14,7 @@ pub mod followed_symbols;
 pub mod isolated_rows;
 pub mod reconcile;
 pub mod retention;
+mod schedule;
 pub mod store;
 pub mod union;
 pub mod validator;

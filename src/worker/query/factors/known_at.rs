@@ -5,7 +5,6 @@ use crate::query::QueryError;
 use crate::query::candles::{CandleReader, SourceView};
 use crate::storage::fenced_log::proofs::Proofs;
 use crate::storage::fenced_log::store::StoreError;
-use crate::tiers::cold::closed::first_unclosed_minute;
 use crate::tiers::warm::store::CandleStore;
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
@@ -52,7 +51,7 @@ impl ClosingTimes {
             }
             let Some((at, proofs)) = self.records.get(index) else { break };
             let Some(proof) = proofs.get(source) else { break };
-            if first_unclosed_minute(proof.watermark).start() >= end_us {
+            if proof.closed_before().start() >= end_us {
                 return Ok(Some(*at));
             }
         }

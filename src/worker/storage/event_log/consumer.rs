@@ -55,6 +55,11 @@ impl Consumer {
         }
     }
 
+    /// Lets the next call of [`Consumer::next`] return as soon as there is an event.
+    pub fn skip_pause(&mut self) {
+        self.next_read_at = Instant::now();
+    }
+
     /// Like [`Consumer::next`], but does not wait for events. Blocks on the disk read.
     pub fn poll(&mut self, max_bytes: usize) -> Result<Vec<LoggedEvent>, EventLogError> {
         loop {

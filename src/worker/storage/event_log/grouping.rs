@@ -8,6 +8,7 @@
 
 use super::{EventLog, EventLogError, lock};
 use crate::ingest::feed::{Fact, FeedEvent, Via};
+use cryptorun_core::types::market_time::Micros;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +19,8 @@ use tokio_util::sync::CancellationToken;
 /// The interval between syncs of events that can wait. It is just below the shortest production interval between
 /// renewals, so that they need no sync of their own to check the disk.
 pub const GROUP_INTERVAL: Duration = Duration::from_millis(950);
+/// The events of this first part of a minute are synced at once, because they close and prove the minute before.
+const AWAITED_US: Micros = Micros(1_200_000);
 /// A group of this size is synced at once.
 pub(super) const GROUP_EVENTS_MAX: usize = 8_192;
 /// The minimum interval between two reads of the channel when few events arrive. It is shorter than the time between two
@@ -43,12 +46,16 @@ impl EventLog {
 
     fn can_delay(&self, events: &[FeedEvent]) -> bool {
         let summary = lock(&self.inner.summary);
-        let is_fetched_again = |event: &FeedEvent| match event {
-            FeedEvent::Trade(trade, Via::Feed) => summary.resume_points.contains_key(&trade.source),
-            FeedEvent::Watermark { .. } | FeedEvent::Evidence { fact: Fact::Latest(_), .. } => true,
+        let is_awaited = |at_us: Micros| at_us % Micros::MINUTE < AWAITED_US;
+        let can_wait = |event: &FeedEvent| match event {
+            FeedEvent::Trade(trade, Via::Feed) => {
+                !is_awaited(trade.at_us) && summary.resume_points.contains_key(&trade.source)
+            }
+            FeedEvent::Watermark { at_us, .. } => !is_awaited(*at_us),
+            FeedEvent::Evidence { fact: Fact::Latest(_), .. } => true,
             _ => false,
         };
-        Arc::strong_count(&self.inner.live_readers) == 1 && events.iter().all(is_fetched_again)
+        Arc::strong_count(&self.inner.live_readers) == 1 && events.iter().all(can_wait)
     }
 }
 

@@ -42,9 +42,9 @@ use tokio::sync::oneshot;
 
 /// How long to wait for another process, such as a backup or a `sqlite3` shell, to unlock the file.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
-/// The number of records whose undo data is kept: two days of warm records.
+/// The number of records whose undo data is kept.
 pub const UNDO_RECORDS_MAX: u64 = 8_640;
-/// The number of records that can be rolled back in a store whose tier [settles](TierTables::settle) them: six hours of
+/// The number of records that can be rolled back in a store whose tier [settles](TierTables::settle) them: three hours of
 /// warm records. After a deeper cut, the store is copied from another region.
 pub const UNSETTLED_RECORDS: u64 = 1_080;
 /// How long records are retained for replication. A region that is new or was offline for longer copies a row snapshot
@@ -101,7 +101,7 @@ pub trait TierTables: Send + 'static {
     /// Reverts the changes of all records after `to`.
     fn undo(tx: &Transaction<'_>, to: u64) -> rusqlite::Result<()>;
 
-    /// Discards the undo data that only a rollback of record `seq` needs. If this returns `true`, the record is
+    /// Discards the undo data of record `seq`. If this returns `true`, the record is
     /// compressed, and is never rolled back.
     fn settle(_: &Transaction<'_>, _seq: u64) -> rusqlite::Result<bool> {
         Ok(false)

@@ -13,7 +13,7 @@ use crate::storage::fenced_log::store::{Store as _, StoreError};
 use crate::tiers::cold::{last_replicated_seq, parse_source, to_table_scale};
 use crate::tiers::sources::ScopeSources;
 use crate::tiers::warm::batch::CandleBatch;
-use crate::tiers::warm::candle::{Candle, CandleSettings, CandleState};
+use crate::tiers::warm::candle::{Candle, CandleState};
 use crate::tiers::warm::candles::CandleStoreHandle;
 use crate::tiers::warm::store::CandleStore;
 use cryptorun_archive::tables::candles;
@@ -21,10 +21,8 @@ use cryptorun_client::session::state::{ClockState, SessionState};
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::market_time::Minute;
-use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Maximum bytes of records read at once. The rest goes into the next table version.
 const READ_BYTES_MAX: usize = 8 << 20;
@@ -52,9 +50,8 @@ impl WarmLogProgress {
     /// Returns the minute (since the Unix epoch) before which all of a pair's candles are closed and no new one can
     /// appear.
     pub fn candles_final_before(&self, pair: &str) -> Minute {
-        let proof =
-            parse_source(pair).and_then(|source| self.proofs.get(&source)).unwrap_or_default();
-        first_unclosed_minute(proof.watermark).min(proof.proven_to.micros().minute())
+        let proof = parse_source(pair).and_then(|source| self.proofs.get(&source));
+        proof.unwrap_or_default().final_before()
     }
 }
 
@@ -147,13 +144,6 @@ impl ClosedCandles {
             warm.residency.is_none() || warm.residency == cold.residency
         })
     }
-}
-
-/// Returns the minute (since the Unix epoch) before which `watermark` has closed all candles.
-pub(crate) fn first_unclosed_minute(watermark: WallTime) -> Minute {
-    let CandleSettings { interval, lateness, .. } = CandleSettings::default();
-    let closed = Duration::from_millis(watermark.0).saturating_sub(lateness);
-    Minute(closed.as_secs() / interval.as_secs())
 }
 
 /// Returns the sequence number of the last record of the warm log that is in `known`. After a rollback, the result can

@@ -1,11 +1,12 @@
 //! Aggregates a source's trades into candles, in scaled integers.
 //!
 //! Trades may arrive out of order, twice or late, from the stream, from REST or from a peer. A candle records its trade
-//! ids, so no trade counts twice. A trade that arrives after its candle closed produces a higher revision.
+//! ids, so no trade counts twice. Any change to a closed candle, by a late trade or by its proof,
+//! produces a higher revision.
 //!
 //! Invariants:
 //! 1. The same set of trades gives the same candles, regardless of order and repetition.
-//! 2. A candle closes once its source's watermark has passed its end by the allowed lateness.
+//! 2. A candle closes once its source's watermark has reached its end.
 //! 3. `trades` is the number of ids in `first_trade_id..=last_trade_id` outside `holes`, so a stored candle shows
 //!    exactly which trades were counted.
 //! 4. `complete` follows [`quality::is_complete`], and is cleared if a hole opens after the newest candle.
@@ -70,20 +71,14 @@ pub struct Candle {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CandleSettings {
     pub interval: Duration,
-    /// How far behind the watermark a trade may be without revising a closed candle.
-    pub lateness: Duration,
     /// Closed candles kept in memory for late trades, per source.
     pub closed_candles_kept: usize,
 }
 
 impl Default for CandleSettings {
-    /// One-minute candles. Five seconds of lateness cover a reconnect and its backfill; half an hour stays in memory.
+    /// One-minute candles, of which half an hour stays in memory.
     fn default() -> Self {
-        Self {
-            interval: Duration::from_secs(60),
-            lateness: Duration::from_secs(5),
-            closed_candles_kept: 30,
-        }
+        Self { interval: Duration::from_secs(60), closed_candles_kept: 30 }
     }
 }
 
@@ -120,7 +115,6 @@ pub enum SeedError {
 #[derive(Debug)]
 pub struct Aggregator {
     interval_us: Micros,
-    lateness_us: Micros,
     closed_candles_kept: usize,
     series: BTreeMap<Source, Series>,
 }
@@ -160,7 +154,6 @@ impl Aggregator {
     pub fn new(settings: CandleSettings) -> Self {
         Self {
             interval_us: Micros::from(settings.interval).max(Micros(1)),
-            lateness_us: Micros::from(settings.lateness),
             closed_candles_kept: settings.closed_candles_kept.max(1),
             series: BTreeMap::new(),
         }
@@ -214,7 +207,7 @@ impl Aggregator {
 
     pub fn apply(&mut self, trade: &Trade) -> Result<ApplyOutcome, ApplyError> {
         let open_us = trade.at_us - trade.at_us % self.interval_us;
-        let closes_at = open_us.saturating_add(self.interval_us).saturating_add(self.lateness_us);
+        let closes_at = open_us.saturating_add(self.interval_us);
         let series = self.series.entry(trade.source.clone()).or_default();
         series.recheck(open_us);
         if series.counted_ids.contains(trade.id) {
@@ -243,6 +236,7 @@ impl Aggregator {
         bucket.ids.insert(trade.id);
         bucket.dirty = true;
         Ok(if bucket.was_seen_closed {
+            bucket.candle.state = CandleState::Revised;
             ApplyOutcome::RevisedClosedCandle
         } else {
             ApplyOutcome::Added
@@ -303,8 +297,7 @@ impl Aggregator {
     pub fn advance_watermark(&mut self, source: &Source, at_us: Micros) {
         let series = self.series.entry(source.clone()).or_default();
         series.watermark_us = series.watermark_us.max(at_us);
-        let span = self.interval_us.saturating_add(self.lateness_us);
-        let Some(due) = series.watermark_us.checked_sub(span) else { return };
+        let Some(due) = series.watermark_us.checked_sub(self.interval_us) else { return };
         for bucket in series.buckets.range_mut(..=due).map(|(_, bucket)| bucket) {
             if bucket.candle.state == CandleState::Open {
                 bucket.candle.state = CandleState::Closed;
@@ -325,18 +318,26 @@ impl Aggregator {
     /// Returns the candles changed since the last call, by source and time, including open ones if `with_open` is set.
     /// Evicts closed candles beyond `keep`.
     pub fn drain(&mut self, with_open: bool) -> Vec<Candle> {
+        self.drain_except(with_open, &BTreeSet::new())
+    }
+
+    /// Returns whether a closed candle of the source has changed since it was drained.
+    pub fn has_closed_changes(&self, source: &Source) -> bool {
+        let mut buckets = self.series.get(source).into_iter().flat_map(|it| it.buckets.values());
+        buckets.any(|it| it.dirty && it.candle.state != CandleState::Open)
+    }
+
+    /// Works like [`Self::drain`], but leaves the changes of the `skipped` sources for a later call.
+    pub fn drain_except(&mut self, with_open: bool, skipped: &BTreeSet<Source>) -> Vec<Candle> {
         let mut changed = Vec::new();
-        for series in self.series.values_mut() {
+        for (_, series) in self.series.iter_mut().filter(|it| !skipped.contains(it.0)) {
             series.recheck_completeness();
             for bucket in series.buckets.values_mut().filter(|bucket| bucket.dirty) {
                 let open = bucket.candle.state == CandleState::Open && !bucket.was_seen_closed;
                 if open && !with_open {
                     continue;
                 }
-                if bucket.was_seen_closed {
-                    bucket.candle.state = CandleState::Revised;
-                    bucket.candle.revision += 1;
-                }
+                bucket.candle.revision += u32::from(bucket.was_seen_closed);
                 bucket.was_seen_closed = !open;
                 bucket.dirty = false;
                 bucket.candle.holes = bucket.ids.missing_in(bucket.candle.id_span());
@@ -371,11 +372,12 @@ impl Aggregator {
         }
         series.counted_ids.insert_all(&ids);
         series.recheck_from_us = Some(Micros::ZERO);
-        let closes_at = open_us.saturating_add(self.interval_us).saturating_add(self.lateness_us);
+        let closes_at = open_us.saturating_add(self.interval_us);
         let closed = series.watermark_us >= closes_at || open_us < series.closed_before_us;
         let state = if closed { CandleState::Closed } else { CandleState::Open };
         let (state, revision) = known.map_or((state, 0), |b| (b.candle.state, b.candle.revision));
         let was_seen_closed = known.is_some_and(|bucket| bucket.was_seen_closed);
+        let state = if was_seen_closed { CandleState::Revised } else { state };
         let candle = Candle { state, revision, ..candle };
         series.buckets.insert(open_us, Bucket { candle, ids, dirty: true, was_seen_closed });
         Ok(None)

@@ -16,7 +16,8 @@ use crate::replication::forks;
 use crate::scope::ScopeContext;
 use crate::scope::refill::Refill;
 use crate::scope::tier::{
-    EventReader, ForkMergeResult, ForkMerger, Input, PendingWrite, TierError, TierWriter,
+    EventReader, ForkMergeResult, ForkMerger, Input, PendingWrite, PromptWriter, TierError,
+    TierWriter,
 };
 use crate::storage::event_log::{Consumer, EventLogError, LoggedEvent, trades_of};
 use crate::storage::fenced_log::proofs::Proofs;
@@ -31,6 +32,7 @@ use crate::tiers::warm::candle::{
 };
 use crate::tiers::warm::candles::CandleStoreHandle;
 use crate::tiers::warm::reconcile::{self, CandleMergeInput, MinuteMerge};
+use crate::tiers::warm::schedule::WriteSchedule;
 use async_trait::async_trait;
 use cryptorun_client::session::state::ClockState;
 use cryptorun_core::model::reconcile::Order;
@@ -40,9 +42,10 @@ use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use cryptorun_platform::segments::LogOffset;
 use futures_util::future::BoxFuture;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// Bytes per read from the event log.
@@ -88,6 +91,7 @@ pub struct Feeder {
     awaiting_repair: BTreeMap<(Source, Micros), Vec<Trade>>,
     refills: mpsc::Receiver<Refill>,
     prover: Prover,
+    schedule: WriteSchedule,
     /// Returns the state of this host's clock, which is recorded in each row.
     clock: Box<dyn Fn() -> ClockState + Send + Sync>,
 }
@@ -98,6 +102,13 @@ pub struct DrainedCandles {
     pub watermark: WallTime,
     /// The event log offset to acknowledge once the rows are visible.
     pub acknowledge_up_to: LogOffset,
+}
+
+impl From<DrainedCandles> for PendingWrite {
+    fn from(DrainedCandles { rows, watermark, acknowledge_up_to }: DrainedCandles) -> Self {
+        let row_count = u32::try_from(rows.len()).unwrap_or(u32::MAX);
+        Self { rows: encode_rows(&rows), row_count, watermark, proofs: None, acknowledge_up_to }
+    }
 }
 
 impl Feeder {
@@ -122,6 +133,7 @@ impl Feeder {
             old_revisions: BTreeMap::new(),
             awaiting_repair: BTreeMap::new(),
             refills,
+            schedule: WriteSchedule::default(),
             clock,
         }
     }
@@ -137,6 +149,10 @@ impl Feeder {
             self.consumer.track_unconfirmed(trades_of(&events));
             return Ok(());
         }
+        if events.iter().any(|it| matches!(it.event, FeedEvent::Watermark { .. })) {
+            self.schedule.on_progress(self.prover.closing(), Instant::now());
+        }
+        self.consumer.skip_pause();
         let mut old = Vec::new();
         for LoggedEvent { event, .. } in events {
             match event {
@@ -193,6 +209,14 @@ impl Feeder {
     /// Computes and returns how far each source is known to be complete, counting the candles that
     /// [`Feeder::drain_candles`] returns next.
     pub async fn update_completeness_proofs(&mut self) -> Result<Arc<Proofs>, FeederError> {
+        self.prove_except(&BTreeSet::new()).await
+    }
+
+    /// Counts only the stored candles of the `skipped` sources.
+    async fn prove_except(
+        &mut self,
+        skipped: &BTreeSet<Source>,
+    ) -> Result<Arc<Proofs>, FeederError> {
         // Candles written while this host's clock is too far off (quarantined) are withheld from readers, so the time
         // up to which the data counts as complete must not advance.
         if (self.clock)() == ClockState::Quarantined {
@@ -200,7 +224,7 @@ impl Feeder {
         }
         let (before, mut held) = (self.prover.proofs(), self.stored.stored_ids().await?);
         let Some(candles) = &mut self.candles else { return Ok(before) };
-        for source in &self.sources.snapshot().streamed {
+        for source in self.sources.snapshot().streamed.difference(skipped) {
             held.entry(source.clone()).or_default().insert_all(&candles.ids(source));
         }
         for candle in self.old_revisions.values() {
@@ -208,15 +232,15 @@ impl Feeder {
         }
         let held_of = |source: &Source| held.get(source).cloned().unwrap_or_default();
         let proofs = self.prover.prove(&self.sources, held_of);
-        let mut skipped = Vec::new();
+        let mut unissued = Vec::new();
         for (source, proof) in proofs.sources() {
             let not_issued = self.prover.ledger().not_issued(source);
             let passed = before.get(source).and_then(|it| it.last_id).zip(proof.last_id);
             let passed = passed.map(|(from, to)| IdSet::span(from + 1, to)).unwrap_or_default();
-            skipped.extend(passed.within(&not_issued).ranges().map(|ids| (source.clone(), ids)));
+            unissued.extend(passed.within(&not_issued).ranges().map(|ids| (source.clone(), ids)));
             candles.set_proof(source, not_issued, proof.proven_to);
         }
-        self.complete_evicted_neighbours(skipped, &held).await?;
+        self.complete_evicted_neighbours(unissued, &held).await?;
         Ok(proofs)
     }
 
@@ -255,7 +279,14 @@ impl Feeder {
 
     /// Returns the candles changed since the last call, and the watermark that they have reached.
     pub fn drain_candles(&mut self, before: WallTime) -> DrainedCandles {
-        let acknowledge_up_to = self.consumer.position();
+        self.drain_except(before, &BTreeSet::new())
+    }
+
+    fn drain_except(&mut self, before: WallTime, skipped: &BTreeSet<Source>) -> DrainedCandles {
+        self.schedule.on_written(&self.prover.proofs(), Instant::now());
+        // The event log has the only copy of the skipped sources' new trades.
+        let acknowledge_up_to =
+            if skipped.is_empty() { self.consumer.position() } else { LogOffset::default() };
         let Some(candles) = &mut self.candles else {
             return DrainedCandles { rows: Vec::new(), watermark: before, acknowledge_up_to };
         };
@@ -263,7 +294,7 @@ impl Feeder {
         // If the list comes from `worker.yaml`, the next holder may continue a source that this one does not know.
         let may_continue = |source: &Source| !sources.is_from_cluster && !sources.knows(source);
         candles.close_unless(|source| sources.streamed.contains(source) || may_continue(source));
-        let mut rows = candles.drain(true);
+        let mut rows = candles.drain_except(true, skipped);
         let room = ROWS_MAX.saturating_sub(rows.len());
         let old = std::iter::from_fn(|| self.old_revisions.pop_first());
         rows.extend(old.take(room).map(|(_, row)| row));
@@ -301,7 +332,7 @@ impl TierWriter for Feeder {
                 proof.map(|it| it.proven_to).or(complete_to.remove(source)).unwrap_or_default();
             candles.set_proof(source, self.prover.ledger().not_issued(source), proven_to);
         }
-        self.candles = Some(candles);
+        (self.candles, self.schedule) = (Some(candles), WriteSchedule::default());
         self.consumer.rewind();
         Ok(())
     }
@@ -329,8 +360,35 @@ impl TierWriter for Feeder {
         Some(self)
     }
 
+    fn prompt_writer(&mut self) -> Option<&mut dyn PromptWriter> {
+        Some(self)
+    }
+
     fn forks(&mut self) -> Option<&mut dyn ForkMerger<CandleMergeInput>> {
         Some(self)
+    }
+}
+
+#[async_trait]
+impl PromptWriter for Feeder {
+    fn next_write_at(&self) -> Option<Instant> {
+        self.schedule.due()
+    }
+
+    /// Skips the sources whose closed candles are all written and proven.
+    async fn drain_awaited(&mut self, before: WallTime) -> Result<Option<PendingWrite>, TierError> {
+        let (Some(candles), written) = (&self.candles, self.prover.proofs()) else {
+            return Ok(None);
+        };
+        let settled = written.sources().filter(|(source, proof)| {
+            self.schedule.is_settled(proof) && !candles.has_closed_changes(source)
+        });
+        let settled: BTreeSet<Source> = settled.map(|(source, _)| source.clone()).collect();
+        if settled.is_empty() || self.has_backlog() {
+            return Ok(None);
+        }
+        let proofs = Some(self.prove_except(&settled).await?);
+        Ok(Some(PendingWrite { proofs, ..self.drain_except(before, &settled).into() }))
     }
 }
 
@@ -370,10 +428,7 @@ impl EventReader for Feeder {
     }
 
     fn pending_rows(&mut self, before: WallTime) -> Option<PendingWrite> {
-        let DrainedCandles { rows, watermark, acknowledge_up_to } = self.drain_candles(before);
-        let row_count = u32::try_from(rows.len()).unwrap_or(u32::MAX);
-        let rows = encode_rows(&rows);
-        Some(PendingWrite { rows, row_count, watermark, proofs: None, acknowledge_up_to })
+        Some(self.drain_candles(before).into())
     }
 
     fn acknowledge_written(&mut self, upto: LogOffset) {

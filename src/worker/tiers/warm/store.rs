@@ -21,7 +21,7 @@ use crate::storage::fenced_log::sqlite::{
 use crate::storage::fenced_log::store::{RowPage, StepResult, StoreError};
 use crate::tiers::warm::batch::{self, CandleBatch};
 use crate::tiers::warm::cache::CandleCache;
-use crate::tiers::warm::candle::{Candle, CandleState};
+use crate::tiers::warm::candle::Candle;
 use crate::tiers::warm::damage::{DamagedCandles, DamagedRow, Flaw};
 use cryptorun_client::session::state::ClockState;
 use cryptorun_core::types::market_time::Micros;
@@ -408,24 +408,8 @@ impl TierTables for CandleTable {
         Ok(())
     }
 
-    /// Keeps the replaced candles that had closed, from which `late_changes` learns whether a revision changed values.
     fn settle(tx: &Transaction<'_>, seq: u64) -> rusqlite::Result<bool> {
-        let mut read =
-            tx.prepare_cached("SELECT venue, symbol, open_us, old FROM undo WHERE seq = ?1")?;
-        let (mut rows, mut unneeded) =
-            (read.query([seq.cast_signed()])?, Vec::<(i64, String, i64)>::new());
-        while let Some(row) = rows.next()? {
-            let old = row.get_ref(3)?.as_blob().ok().and_then(|it| batch::decode_row(it).ok());
-            if old.is_none_or(|it| it.state == CandleState::Open) {
-                unneeded.push((row.get(0)?, row.get(1)?, row.get(2)?));
-            }
-        }
-        let mut delete = tx.prepare_cached(
-            "DELETE FROM undo WHERE seq = ?1 AND venue = ?2 AND symbol = ?3 AND open_us = ?4",
-        )?;
-        for (venue, symbol, open_us) in unneeded {
-            delete.execute(params![seq.cast_signed(), venue, symbol, open_us])?;
-        }
+        tx.prepare_cached("DELETE FROM undo WHERE seq = ?1")?.execute([seq.cast_signed()])?;
         Ok(true)
     }
 

@@ -14,7 +14,6 @@ use crate::query::factors::Memberships;
 use crate::query::limit::{CandleChunks, RowLimit};
 use crate::storage::fenced_log::proofs::{Proofs, SourceProof};
 use crate::storage::fenced_log::store::{Store, StoreError};
-use crate::tiers::cold::closed::first_unclosed_minute;
 use crate::tiers::handle::ScopeHandle;
 use crate::tiers::warm::batch::CandleBatch;
 use crate::tiers::warm::candle::CandleState;
@@ -219,7 +218,7 @@ impl Changes {
 fn add_passed(due: &mut DueCandles, source: &Source, proofs: [&Proofs; 2], interval: Interval) {
     let [Some(before), Some(after)] = proofs.map(|it| it.get(source)) else { return };
     let ends: [fn(SourceProof) -> Micros; 2] =
-        [|it| first_unclosed_minute(it.watermark).start(), |it| it.proven_to.micros()];
+        [|it| it.closed_before().start(), |it| it.proven_to.micros()];
     for end in ends.into_iter().filter(|end| end(before) > Micros::ZERO) {
         let [first, last] = [before, after].map(|it| interval.floor(end(it)));
         for number in 0..last.saturating_sub(first) / interval.micros() {

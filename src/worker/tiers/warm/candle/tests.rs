@@ -5,7 +5,6 @@ use crate::tiers::warm::union::build_candle;
 use proptest::prelude::*;
 
 const MINUTE: u64 = 60_000_000;
-const LATENESS: u64 = 5_000_000;
 
 fn aggregator() -> Aggregator {
     Aggregator::new(CandleSettings::default())
@@ -49,11 +48,11 @@ fn candle_values(candles: &[Candle]) -> Vec<(u64, [i64; 4], i128, i128, u64)> {
 }
 
 #[test]
-fn candle_closes_once_the_watermark_exceeds_the_lateness() {
+fn candle_closes_once_the_watermark_reaches_its_end() {
     let mut aggregator = aggregator_with((0..90).map(trade));
-    aggregator.advance_watermark(&source(), Micros(MINUTE + LATENESS - 1));
+    aggregator.advance_watermark(&source(), Micros(MINUTE - 1));
     assert_eq!(aggregator.drain(false), []);
-    aggregator.advance_watermark(&source(), Micros(MINUTE + LATENESS));
+    aggregator.advance_watermark(&source(), Micros(MINUTE));
     let candles = aggregator.drain(false);
     let [first] = candles.as_slice() else { panic!("one candle, not {candles:?}") };
     assert_eq!((first.open_us.0, first.trades, first.state), (0, 60, CandleState::Closed));
@@ -62,7 +61,7 @@ fn candle_closes_once_the_watermark_exceeds_the_lateness() {
     assert_eq!(aggregator.drain(false), [], "the candle was already drained");
     // A watermark never goes back.
     aggregator.advance_watermark(&source(), Micros(1));
-    assert_eq!(aggregator.watermark(&source()), Some(Micros(MINUTE + LATENESS)));
+    assert_eq!(aggregator.watermark(&source()), Some(Micros(MINUTE)));
 }
 
 #[test]
@@ -104,6 +103,17 @@ fn late_trade_produces_a_new_revision() {
     assert_eq!((after[0].revision, after[0].state), (1, CandleState::Revised));
     assert_eq!((after[0].trades, after[0].complete), (60, true));
     assert_eq!(aggregator.drain(true), []);
+}
+
+#[test]
+fn proof_raises_the_revision_but_does_not_count_as_a_late_trade() {
+    let mut aggregator = aggregator_with((0..60).map(trade));
+    aggregator.advance_watermark(&source(), Micros(MINUTE));
+    assert!(!aggregator.drain(false)[0].complete);
+    aggregator.apply(&trade(60)).unwrap();
+    assert_eq!(aggregator.drain_except(true, &[source()].into()), []);
+    let proven = aggregator.drain(false).remove(0);
+    assert_eq!((proven.complete, proven.revision, proven.state), (true, 1, CandleState::Closed));
 }
 
 #[test]
@@ -163,7 +173,7 @@ fn new_holder_counts_no_trade_twice() {
 
     // The first holder stored three minutes. The last one is open and has a gap.
     let mut first = aggregator_with((0..150).filter(|id| *id != 140).map(trade));
-    first.advance_watermark(&source(), Micros(2 * MINUTE + LATENESS));
+    first.advance_watermark(&source(), Micros(2 * MINUTE));
     let stored = first.drain(true);
     assert_eq!(stored.len(), 3);
 

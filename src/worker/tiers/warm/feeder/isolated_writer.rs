@@ -10,7 +10,7 @@
 //! 3. The first response from the cluster ends the isolation; a restart does not.
 
 use crate::scope::ScopeContext;
-use crate::scope::tier::{EventReader, TierError, TierWriter};
+use crate::scope::tier::{EventReader, PromptWriter, TierError, TierWriter};
 use crate::storage::fenced_log::record::{BatchHeader, BatchKind, ROWS_MAX};
 use crate::tiers::warm::batch::CandleBatch;
 use crate::tiers::warm::candle::Candle;
@@ -20,7 +20,7 @@ use crate::tiers::warm::isolated_rows::Minutes;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 /// How long to wait for a response from the cluster before writing candles without a lease. A process that was merely
@@ -50,6 +50,19 @@ pub async fn run(context: &ScopeContext, feeder: &mut Feeder, stop: &Cancellatio
     match ended {
         Ok(()) => tracing::warn!(%scope, "no longer writing in isolation"),
         Err(error) => tracing::error!(%scope, %error, "cannot write in isolation"),
+    }
+}
+
+/// Processes events until the next batch is due, which is at most `interval` from now.
+async fn read_until_due(feeder: &mut Feeder, interval: Duration) -> Result<(), TierError> {
+    let latest = Instant::now() + interval;
+    loop {
+        let due = feeder.next_write_at().map_or(latest, |it| it.min(latest));
+        let Ok(input) = timeout_at(due, feeder.next()).await else { return Ok(()) };
+        feeder.process(input?).await?;
+        if Instant::now() >= due {
+            return Ok(());
+        }
     }
 }
 
@@ -83,12 +96,14 @@ impl IsolatedWriter<'_> {
                 feeder.drain_candles(before.unwrap_or_default());
             self.served.isolated_rows().publish(&rows, proofs, watermark);
             self.pending.extend(rows.into_iter().map(|row| (row.key(), row)));
-            let next = timeout(self.context.seal_every, self.context.session.heard());
-            let (kind, is_done) = match stop.run_until_cancelled(next).await {
-                None => (BatchKind::Data, true), // Leave the fork open; the next process continues it.
-                Some(Ok(())) => (BatchKind::Barrier, true),
-                Some(Err(_)) if flushed_at.elapsed() < FLUSH_INTERVAL => continue,
-                Some(Err(_)) => (BatchKind::Data, false),
+            let (kind, is_done) = tokio::select! {
+                biased;
+                () = stop.cancelled() => (BatchKind::Data, true), // Leave the fork open; the next process continues it.
+                () = self.context.session.heard() => (BatchKind::Barrier, true),
+                read = read_until_due(feeder, self.context.seal_every) => match read? {
+                    () if flushed_at.elapsed() < FLUSH_INTERVAL => continue,
+                    () => (BatchKind::Data, false),
+                },
             };
             self.flush(kind).await;
             if is_done {

@@ -6,8 +6,8 @@ use crate::ingest::model::Source;
 use crate::storage::fenced_log::proofs::Proofs;
 use crate::storage::fenced_log::record::sealed_at;
 use crate::storage::fenced_log::store::{Store, StoreError};
-use crate::tiers::warm::batch::{decode_row, state_code};
-use crate::tiers::warm::candle::{Candle, CandleState};
+use crate::tiers::warm::batch::state_code;
+use crate::tiers::warm::candle::CandleState;
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
 use rusqlite::{Connection, OptionalExtension, params};
@@ -76,7 +76,7 @@ fn find(
     record_times: &mut RecordTimes,
 ) -> rusqlite::Result<Vec<LateChange>> {
     let mut query = db.prepare_cached(
-        "SELECT open_us, seq, CASE WHEN state = ?5 THEN row END FROM candle
+        "SELECT open_us, seq, state = ?5 FROM candle
          WHERE venue = ?1 AND symbol = ?2 AND open_us >= ?3 AND open_us < ?4 ORDER BY open_us DESC",
     )?;
     let [start, end] = [times.start, times.end].map(|it| i64::try_from(it.0).unwrap_or(i64::MAX));
@@ -86,12 +86,8 @@ fn find(
     // The record numbers and open times of the later candles that were written in time. Both descend.
     let (mut in_time, mut changes) = (Vec::<(i64, Micros)>::new(), Vec::new());
     while let Some(row) = rows.next()? {
-        let (open_us, last_seq) = (Micros(row.get::<_, i64>(0)?.cast_unsigned()), row.get(1)?);
-        let (seq, is_revised) =
-            match row.get_ref(2)?.as_blob().ok().and_then(|it| decode_row(it).ok()) {
-                Some(candle) => last_change_of_values(db, candle, last_seq)?,
-                None => (last_seq, false),
-            };
+        let open_us = Micros(row.get::<_, i64>(0)?.cast_unsigned());
+        let (seq, is_revised): (i64, bool) = (row.get(1)?, row.get(2)?);
         if !is_revised && in_time.last().is_none_or(|(later_seq, _)| seq <= *later_seq) {
             in_time.push((seq, open_us));
             continue;
@@ -106,32 +102,6 @@ fn find(
         changes.push(LateChange { open_us, written_us: sealed_us.unwrap_or(estimate_us) });
     }
     Ok(changes)
-}
-
-/// Returns the record that last changed a candle's values, and whether the candle had closed before. A revision that
-/// only marked it as complete is skipped, as far as the undo log shows that.
-fn last_change_of_values(
-    db: &Connection,
-    mut candle: Candle,
-    mut seq: i64,
-) -> rusqlite::Result<(i64, bool)> {
-    let mut query = db.prepare_cached(
-        "SELECT old_seq, old FROM undo WHERE seq = ?1 AND venue = ?2 AND symbol = ?3 AND open_us = ?4 AND old_seq < ?1",
-    )?;
-    let values =
-        |it: &Candle| (it.trades, it.open, it.high, it.low, it.close, it.volume, it.quote_volume);
-    while candle.state == CandleState::Revised {
-        let Source { venue, symbol } = &candle.source;
-        let key = params![seq, venue.code(), symbol.as_str(), candle.open_us.cast_signed()];
-        let old: Option<(i64, Vec<u8>)> =
-            query.query_row(key, |row| Ok((row.get(0)?, row.get(1)?))).optional()?;
-        let old = old.and_then(|(seq, bytes)| Some((seq, decode_row(&bytes).ok()?)));
-        let Some(same) = old.filter(|(_, old)| values(old) == values(&candle)) else {
-            return Ok((seq, true));
-        };
-        (seq, candle) = same;
-    }
-    Ok((seq, false))
 }
 
 fn sealed_at_us(db: &Connection, seq: i64) -> rusqlite::Result<Option<Micros>> {
