@@ -23,8 +23,8 @@ use std::path::PathBuf;
 
 const DAY_MS: u64 = Millis::days(1).0;
 const START_MS: u64 = 20_000 * DAY_MS;
-/// The default interval between records.
-const RECORD_MS: u64 = 20_000;
+/// The times between a minute's records: one with its proofs, two periodic ones, and the one that closes it.
+const RECORD_SPANS_MS: [u64; 4] = [900, 20_000, 20_000, 19_100];
 /// The undo data of expired candles is kept for two days.
 const DAYS: u64 = DEFAULT_RETENTION.0 / DAY_MS + 5;
 
@@ -48,8 +48,8 @@ pub fn run(Options { pairs, data }: Options) -> Result<bool, BenchError> {
     println!("| day | MB per pair |\n|---|---|");
     let mut sizes = Vec::new();
     for day in 1..=DAYS {
-        for _ in 0..DAY_MS / RECORD_MS {
-            let bytes = market.next_record(store.position())?.encode();
+        for span_ms in RECORD_SPANS_MS.repeat(24 * 60) {
+            let bytes = market.next_record(store.position(), span_ms)?.encode();
             let hash = position_after(store.position(), &bytes).hash;
             store.apply(&bytes, hash).context("a record")?;
         }
@@ -111,15 +111,15 @@ impl Market {
         })
     }
 
-    fn next_record(&mut self, prev: Position) -> Result<CandleBatch, BenchError> {
+    fn next_record(&mut self, prev: Position, span_ms: u64) -> Result<CandleBatch, BenchError> {
         let Self { last_trades, candles, random, now } = self;
-        let opened_at = std::mem::replace(now, WallTime(now.0 + RECORD_MS));
+        let opened_at = std::mem::replace(now, WallTime(now.0 + span_ms));
         let mut proofs = Vec::new();
         for trade in last_trades {
             let count = 1 + random.below(8);
             for number in 0..count {
                 trade.id += 1;
-                trade.at_us = Micros((opened_at.0 + number * RECORD_MS / count) * 1000);
+                trade.at_us = Micros((opened_at.0 + number * span_ms / count) * 1000);
                 trade.price += random.below(2_001).cast_signed() - 1_000;
                 trade.qty = 1 + random.below(100_000_000).cast_signed();
                 trade.taker = if random.below(2) == 0 { Side::Buy } else { Side::Sell };

@@ -73,7 +73,7 @@ pub struct BreakEvidence<'a> {
     pub interruptions: &'a [Interruption],
     /// The time from which the source was recorded live.
     pub live_from_us: Micros,
-    /// As in [`crate::factors::FactorInput`].
+    /// As in [`crate::factors::GapVerdict`].
     pub gap_verdict: &'a dyn Fn(Interval, Range<Micros>, bool) -> DataVerdict,
 }
 

@@ -3,28 +3,36 @@
 //! Only addition, subtraction, multiplication and division are used, so every region gets bit-identical results. A span
 //! without candles counts as a quiet market only if it is known to have had no trades.
 
+mod bars;
+
+pub use bars::Bars;
+
+use crate::file::decimals::divide_exactly;
 use crate::interval::Interval;
-use crate::responses::{FactorQualities, FactorRow};
+use crate::responses::FactorRow;
 use crate::series::IntervalCandle;
 use crate::tables::candles::CandleOrigin;
 use cryptorun_core::types::market_time::Micros;
-use cryptorun_core::types::quality::{DataVerdict, UnprovenReason};
-use std::collections::BTreeMap;
+use cryptorun_core::types::quality::{DataVerdict, Quality, UnprovenReason};
+use std::cmp::Reverse;
 use std::ops::Range;
 
-/// The periods, in hours, over which price returns are computed.
-pub const RETURN_HOURS: [u64; 5] = [1, 4, 12, 24, 168];
+/// How many minutes before `as_of` prices are compared: at `as_of` itself, and at the start of each return.
+const REFERENCE_MINUTES: [u64; REFERENCES] = [0, 5, 15, 60, 240, 720, 1_440, 10_080];
+pub const REFERENCES: usize = 8;
+/// The spans before `as_of` whose volume is compared with the usual one.
+pub const VOLUME_SPANS_US: [Micros; 2] = [Micros::mins(15), Micros::HOUR];
 /// The number of closed hourly candles that RSI, ATR, VWAP and relative volume are computed from.
 pub const WINDOW_HOURS: u64 = 200;
-/// The number of hourly candles in the smoothing period of the RSI and ATR indicators.
-const SMOOTHING_PERIOD: usize = 14;
 /// A return may begin at the close of a candle that ends before its period does, if the period is at least this many
 /// times as long as the candle.
 const PERIOD_PER_CANDLE_MIN: u64 = 24;
-/// The window of VWAP and of the average volume, in hours.
-const DAY_HOURS: usize = 24;
 /// Allows for rounded prices in an imported file.
 const FILE_PRICE_MARGIN: f64 = 1e-4;
+
+/// Returns whether a time span without candles of an interval is known to have had no trades. The `bool` argument says
+/// whether trade ids link the span to a complete candle next to it.
+pub type GapVerdict<'a> = &'a dyn Fn(Interval, Range<Micros>, bool) -> DataVerdict;
 
 /// The candles of one source that its factors are computed from.
 pub struct FactorInput<'a> {
@@ -32,14 +40,16 @@ pub struct FactorInput<'a> {
     pub as_of_us: Micros,
     /// The closed hourly candles of the last [`WINDOW_HOURS`] hours, oldest first.
     pub hours: &'a [IntervalCandle],
+    /// The bars of at least those hours.
+    pub bars: &'a Bars,
     /// The last hourly candle before those in `hours`. It is given only if `hours` has no candle old enough to supply
     /// the starting price of some return.
     pub earlier_candle: Option<&'a IntervalCandle>,
     /// For each of the [`reference_times`], the finest candles around that time.
-    pub nearby: [NearbyCandles<'a>; 6],
-    /// Returns whether a time span without candles of an interval is known to have had no trades. The `bool` argument
-    /// says whether trade ids link the span to a complete candle next to it.
-    pub gap_verdict: &'a dyn Fn(Interval, Range<Micros>, bool) -> DataVerdict,
+    pub nearby: [NearbyCandles<'a>; REFERENCES],
+    /// For each of the [`VOLUME_SPANS_US`], at least the candles within it.
+    pub recent: [NearbyCandles<'a>; VOLUME_SPANS_US.len()],
+    pub gap_verdict: GapVerdict<'a>,
     pub breaks: LastBreaks,
 }
 
@@ -68,148 +78,222 @@ struct Reference<'a> {
     verdict: DataVerdict,
 }
 
-/// Returns the times at which prices are compared: `as_of_us`, then the start of each period in [`RETURN_HOURS`].
-pub fn reference_times(as_of_us: Micros) -> impl Iterator<Item = Micros> {
-    [0].into_iter()
-        .chain(RETURN_HOURS)
-        .map(move |hours| as_of_us.saturating_sub(hours * Micros::HOUR))
-}
+/// A factor's value and verdict, or `None` if the history is too short.
+type Factor = Option<(Option<f64>, DataVerdict)>;
 
-/// An hourly candle in floating point. An hour without trades repeats the previous close.
-#[derive(Clone, Copy)]
-struct Bar {
-    high: f64,
-    low: f64,
-    close: f64,
-    volume: f64,
-    quote_volume: f64,
-    /// Whether the candle had no quote volume, so that its typical price was used.
-    is_quote_volume_estimated: bool,
-    verdict: DataVerdict,
-}
-
-/// Collects the verdict of each factor.
-struct Verdicts {
-    factors: BTreeMap<DataVerdict, Vec<&'static str>>,
+/// Collects the doubts about a row's factors.
+struct Doubts {
+    /// Each unproven factor's reason and name.
+    reasons: Vec<(UnprovenReason, &'static str)>,
     /// The verdict of a factor that needs earlier candles than there are.
     without_history: DataVerdict,
 }
 
-/// Computes a source's factors, or returns `None` if the source has no known price. The caller fills in the fields that
-/// depend on the current time.
-pub fn compute(input: &FactorInput<'_>) -> Option<FactorRow> {
-    let references: Vec<_> = reference_times(input.as_of_us)
-        .zip(input.nearby)
-        .map(|(at_us, nearby)| input.last_price_before(at_us, input.as_of_us - at_us, nearby))
-        .collect();
-    let Reference { candle: latest, verdict: price_verdict } = references[0]?;
-    let price = to_f64(latest.candle.close);
-    let lead = input.doubt_before_first_hour();
-    let without_history =
-        lead.filter(|it| it.voids_values()).unwrap_or(UnprovenReason::ShortHistory);
-    let mut verdicts =
-        Verdicts { factors: BTreeMap::new(), without_history: without_history.into() };
-    verdicts.record("price", Some((Some(price), price_verdict)));
-    let LastBreaks { confirmed_us, undecided_us } = input.breaks;
-    let mut change = |name, n: usize| {
-        let end_us = |it: &Reference<'_>| it.candle.candle.open_us + it.candle.interval.micros();
-        let change = |earlier: Reference<'_>| {
-            let change = ratio(price, to_f64(earlier.candle.candle.close)).map(|it| it - 1.0);
-            let across = (end_us(&earlier) < undecided_us).then_some(UnprovenReason::PriceBreak);
-            (change, price_verdict.max(earlier.verdict).with_doubt(across))
-        };
-        verdicts.record(name, references[n].filter(|it| end_us(it) >= confirmed_us).map(change))
-    };
-    let inputs = references.iter().flatten().map(|it| it.candle).chain(input.hours);
-    let mut row = FactorRow {
-        venue: latest.candle.venue.to_string(),
-        symbol: latest.candle.symbol.to_string(),
-        as_of: input.as_of_us.wall(),
-        price,
-        return_1h: change("return_1h", 1),
-        return_4h: change("return_4h", 2),
-        return_12h: change("return_12h", 3),
-        return_24h: change("return_24h", 4),
-        return_7d: change("return_7d", 5),
-        last_trade: Some(latest.candle.open_us.wall()),
-        origin: inputs.map(|it| it.candle.origin).max().unwrap_or_default(),
-        ..FactorRow::default()
-    };
-    let bars = input.bars();
-    let last = |count: usize| bars.len().checked_sub(count).map(|from| &bars[from..]);
-    let worst = |bars: &[Bar]| bars.iter().map(|it| it.verdict).collect::<DataVerdict>();
-    let sum = |bars: &[Bar], of: fn(&Bar) -> f64| bars.iter().map(of).sum::<f64>();
-    let gain = wilder_average(&bars, |before, bar| (bar.close - before.close).max(0.0));
-    let loss = wilder_average(&bars, |before, bar| (before.close - bar.close).max(0.0));
-    let rsi = gain.zip(loss).map(|(gain, loss)| ratio(100.0 * gain, gain + loss));
-    let atr =
-        wilder_average(&bars, |before, bar| bar.high.max(before.close) - bar.low.min(before.close));
-    // Only the close of the first hour is used, so recording may have begun within that hour.
-    let all = bars.split_first().map_or_else(DataVerdict::default, |(first, rest)| {
-        let across = first.verdict.doubt().filter(|it| *it == UnprovenReason::PriceBreak);
-        worst(rest).with_doubt(doubt_about_close(first.verdict).max(across).max(lead))
-    });
-    let turnover = |day: &[Bar]| {
-        let is_estimated = day.iter().any(|it| it.is_quote_volume_estimated);
-        let verdict = worst(day).with_doubt(is_estimated.then_some(UnprovenReason::Estimated));
-        (sum(day, |it| it.quote_volume), verdict)
-    };
-    let vwap = |day: &[Bar]| {
-        let (value, verdict) = turnover(day);
-        (ratio(value, sum(day, |it| it.volume)), verdict)
-    };
-    let relative_volume = |bars: &[Bar]| {
-        let mean = sum(&bars[..DAY_HOURS], |it| it.volume) / DAY_HOURS as f64;
-        (ratio(bars[DAY_HOURS].volume, mean), worst(bars))
-    };
-    row.rsi = verdicts.record("rsi", rsi.map(|rsi| (rsi, all)));
-    row.atr = verdicts.record("atr", atr.map(|atr| (Some(atr), all)));
-    row.vwap = verdicts.record("vwap", last(DAY_HOURS).map(vwap));
-    row.relative_volume =
-        verdicts.record("relative_volume", last(DAY_HOURS + 1).map(relative_volume));
-    let turnover = last(DAY_HOURS).map(turnover).map(|(value, verdict)| (Some(value), verdict));
-    row.turnover_24h = verdicts.record("turnover_24h", turnover);
-    let verdict: DataVerdict = verdicts.factors.keys().copied().collect();
-    let (complete, quality) = (verdict.is_proven(), Some(verdict.quality()));
-    Some(FactorRow {
-        complete,
-        quality,
-        reason: verdicts.text(),
-        qualities: verdicts.qualities(),
-        ..row
-    })
+/// Returns the times at which prices are compared, latest first.
+pub fn reference_times(as_of_us: Micros) -> [Micros; REFERENCES] {
+    REFERENCE_MINUTES.map(|minutes| as_of_us.saturating_sub(Micros::mins(minutes)))
 }
 
-impl Verdicts {
-    /// Records the verdict of the factor `name`, and returns its value unless the verdict makes it meaningless. `factor`
-    /// is `None` if the history is too short.
-    fn record(
+/// Computes a source's factors and the verdict of its price, or returns `None` if the source has no known price. The
+/// caller fills in the fields that depend on the current time.
+pub fn compute(input: &FactorInput<'_>) -> Option<(FactorRow, DataVerdict)> {
+    let times = reference_times(input.as_of_us);
+    let references: [_; REFERENCES] = std::array::from_fn(|n| {
+        input.last_price_before(times[n], input.as_of_us - times[n], input.nearby[n])
+    });
+    let Reference { candle: latest, verdict: price_verdict } = references[0]?;
+    let price = to_f64(latest.candle.close);
+    let [_, return_5m, return_15m, return_1h, return_4h, return_12h, return_24h, return_7d] =
+        references.map(|earlier| {
+            let Reference { candle, verdict } = earlier?;
+            let change = ratio(price, to_f64(candle.candle.close)).map(|it| it - 1.0);
+            let (end_us, breaks) = (candle.times_us().end, input.breaks);
+            let across = (end_us < breaks.undecided_us).then_some(UnprovenReason::PriceBreak);
+            (end_us >= breaks.confirmed_us)
+                .then(|| (change, price_verdict.max(verdict).with_doubt(across)))
+        });
+    let lead = input.doubt_before_first_hour();
+    let [rsi, atr] = input.indicators(lead);
+    let [vwap, turnover_24h] = input.day_values();
+    let end_us = Interval::Hour.floor(input.as_of_us);
+    let last_hour = NearbyCandles { interval: Interval::Hour, candles: &[] };
+    let relative_volume =
+        input.relative_volume(end_us.saturating_sub(Micros::HOUR)..end_us, last_hour);
+    let [relative_volume_15m, relative_volume_1h] = std::array::from_fn(|n| {
+        let start = input.as_of_us.saturating_sub(VOLUME_SPANS_US[n]);
+        input.relative_volume(start..input.as_of_us, input.recent[n])
+    });
+
+    let origins = references.iter().flatten().map(|it| it.candle.candle.origin);
+    let window = input.hours.first().map_or(end_us, |it| it.candle.open_us)..end_us;
+    let mut row = FactorRow {
+        venue: latest.candle.venue.to_string(),
+        symbol: latest.candle.symbol.as_str().to_owned(),
+        as_of: input.as_of_us.wall(),
+        price,
+        last_trade: Some(latest.candle.open_us.wall()),
+        origin: origins.chain(input.bars.origin(&window)).max().unwrap_or_default(),
+        ..FactorRow::default()
+    };
+    let without_history =
+        lead.filter(|it| it.voids_values()).unwrap_or(UnprovenReason::ShortHistory);
+    let mut doubts = Doubts { reasons: Vec::new(), without_history: without_history.into() };
+    macro_rules! record {
+        ($how:ident: $($name:ident, $quality:ident;)*) => {
+            $((row.$name, row.qualities.$quality) = doubts.$how(stringify!($name), $name);)*
+        };
+    }
+    (_, row.qualities.price_quality) = doubts.record("price", Some((None, price_verdict)));
+    record! { record:
+        return_1h, return_1h_quality;
+        return_4h, return_4h_quality;
+        return_12h, return_12h_quality;
+        return_24h, return_24h_quality;
+        return_7d, return_7d_quality;
+        rsi, rsi_quality;
+        atr, atr_quality;
+        vwap, vwap_quality;
+        relative_volume, relative_volume_quality;
+        turnover_24h, turnover_24h_quality;
+    }
+    record! { record_if_stored:
+        return_5m, return_5m_quality;
+        return_15m, return_15m_quality;
+        relative_volume_15m, relative_volume_15m_quality;
+        relative_volume_1h, relative_volume_1h_quality;
+    }
+    let worst = doubts.reasons.iter().map(|it| it.0).max();
+    row.quality = Some(worst.map_or(Quality::Proven, |it| DataVerdict::from(it).quality()));
+    (row.complete, row.reason) = (worst.is_none(), doubts.into_text());
+    Some((row, price_verdict))
+}
+
+impl Doubts {
+    /// Records the verdict of the factor `name`. Returns its quality, and its value unless that is meaningless.
+    fn record(&mut self, name: &'static str, factor: Factor) -> (Option<f64>, Option<Quality>) {
+        let (value, verdict) = factor.unwrap_or((None, self.without_history));
+        self.reasons.extend(verdict.doubt().map(|reason| (reason, name)));
+        (value.filter(|_| !verdict.voids_values()), Some(verdict.quality()))
+    }
+
+    /// Records a factor that needs minutes. Most history has none, which says nothing against the row's other factors.
+    fn record_if_stored(
         &mut self,
         name: &'static str,
-        factor: Option<(Option<f64>, DataVerdict)>,
-    ) -> Option<f64> {
-        let (value, verdict) = factor.unwrap_or((None, self.without_history));
-        self.factors.entry(verdict).or_default().push(name);
-        value.filter(|_| !verdict.voids_values())
-    }
-
-    fn qualities(&self) -> FactorQualities {
-        let mut qualities = FactorQualities::default();
-        for (name, quality) in qualities.by_factor() {
-            *quality = self.factors.iter().find(|it| it.1.contains(&name)).map(|it| it.0.quality());
+        factor: Factor,
+    ) -> (Option<f64>, Option<Quality>) {
+        match factor.and_then(|it| it.1.doubt()) {
+            Some(UnprovenReason::NotRecorded | UnprovenReason::Expired) => {
+                (None, Some(Quality::Unknown))
+            }
+            _ => self.record(name, factor),
         }
-        qualities
     }
 
-    fn text(&self) -> String {
-        let doubts = self.factors.iter().rev().filter(|(verdict, _)| !verdict.is_proven());
-        let parts =
-            doubts.map(|(verdict, names)| format!("{}: {}", verdict.reason(), names.join(", ")));
-        parts.collect::<Vec<_>>().join("; ")
+    /// Returns each reason with the names of its factors, the worst first.
+    fn into_text(mut self) -> String {
+        self.reasons.sort_by_key(|it| Reverse(it.0));
+        let (mut text, mut last) = (String::new(), None);
+        for (reason, name) in self.reasons {
+            match last.replace(reason) {
+                Some(same) if same == reason => text.push_str(", "),
+                other => text.extend([other.map_or("", |_| "; "), reason.as_str(), ": "]),
+            }
+            text.push_str(name);
+        }
+        text
+    }
+}
+
+impl<'a> NearbyCandles<'a> {
+    pub fn ended_by(self, at_us: Micros) -> &'a [IntervalCandle] {
+        &self.candles[..self.candles.partition_point(|it| it.times_us().end <= at_us)]
     }
 }
 
 impl FactorInput<'_> {
+    /// Returns the hours that count: from the first candle since the last confirmed break.
+    fn window(&self) -> Range<Micros> {
+        let end_us = Interval::Hour.floor(self.as_of_us);
+        let first = self.hours.partition_point(|it| it.candle.open_us < self.breaks.confirmed_us);
+        self.hours.get(first).map_or(end_us, |it| it.candle.open_us)..end_us
+    }
+
+    fn verdict_of(&self, hours: &Range<Micros>) -> DataVerdict {
+        let last_end_us = self.hours.last().map_or(Micros::ZERO, |it| it.times_us().end);
+        let across = (hours.start < self.breaks.undecided_us).then_some(UnprovenReason::PriceBreak);
+        self.bars.verdict(hours, last_end_us).with_doubt(across)
+    }
+
+    /// Returns RSI and ATR. `lead` is the doubt about the hours before the first candle.
+    fn indicators(&self, lead: Option<UnprovenReason>) -> [Factor; 2] {
+        let window = self.window();
+        let Some([gain, loss, range]) = self.bars.averages(&window) else { return [None; 2] };
+        // Only the close of the first hour is used, so recording may have begun within that hour.
+        let second_us = window.start + Micros::HOUR;
+        let first = self.verdict_of(&(window.start..second_us));
+        let across = first.doubt().filter(|it| *it == UnprovenReason::PriceBreak);
+        let doubt = doubt_about_close(first).max(across).max(lead);
+        let verdict = self.verdict_of(&(second_us..window.end)).with_doubt(doubt);
+        [ratio(gain, gain + loss).map(|it| 100.0 * it), Some(range)].map(|it| Some((it, verdict)))
+    }
+
+    /// Returns the 24 hours that end at `end_us`, if the window has them.
+    fn day_before(&self, end_us: Micros) -> Option<Range<Micros>> {
+        end_us.checked_sub(Micros::DAY).filter(|it| *it >= self.window().start).map(|it| it..end_us)
+    }
+
+    /// Returns VWAP and turnover.
+    fn day_values(&self) -> [Factor; 2] {
+        let Some(day) = self.day_before(Interval::Hour.floor(self.as_of_us)) else {
+            return [None; 2];
+        };
+        let sums = self.bars.volumes(&day);
+        let estimated = sums.is_quote_estimated.then_some(UnprovenReason::Estimated);
+        let verdict = self.verdict_of(&day).with_doubt(estimated);
+        [ratio(sums.quote, sums.base), Some(sums.quote)].map(|it| Some((it, verdict)))
+    }
+
+    /// Returns the volume of `span`, divided by the mean of such spans in the 24 full hours before it.
+    fn relative_volume(&self, span: Range<Micros>, recent: NearbyCandles<'_>) -> Factor {
+        let day = self.day_before(Interval::Hour.floor(span.start))?;
+        let usual = self.bars.volumes(&day).base / (Micros::DAY / (span.end - span.start)) as f64;
+        let (volume, verdict) = match recent.interval {
+            interval if [span.start, span.end].iter().any(|it| interval.floor(*it) != *it) => {
+                (0.0, UnprovenReason::NotRecorded.into())
+            }
+            Interval::Hour => (self.bars.volumes(&span).base, self.verdict_of(&span)),
+            _ => self.volume_within(span, recent),
+        };
+        Some((ratio(volume, usual), verdict.max(self.verdict_of(&day))))
+    }
+
+    fn volume_within(&self, span: Range<Micros>, recent: NearbyCandles<'_>) -> (f64, DataVerdict) {
+        let (before, inside) =
+            recent.ended_by(span.end).split_at(recent.ended_by(span.start).len());
+        let gap = |times, is_linked| (self.gap_verdict)(recent.interval, times, is_linked);
+        let mut verdict = gap(span.clone(), false);
+        // Before live recording, only a complete neighbour shows that a span without candles was quiet.
+        if !verdict.is_proven() {
+            let around = self.hours.iter().rev().find(|it| it.candle.open_us < span.end);
+            let before = before.last().or(around).filter(|_| inside.is_empty());
+            let gap_before = |index: usize| {
+                let (earlier, later) = (inside[..index].last(), inside.get(index));
+                let start = earlier.map_or(span.start, |it| it.times_us().end);
+                let times = start..later.map_or(span.end, |it| it.candle.open_us);
+                let is_linked =
+                    earlier.or(before).into_iter().chain(later).any(IntervalCandle::links_gaps);
+                (!times.is_empty()).then(|| gap(times, is_linked))
+            };
+            verdict = (0..=inside.len())
+                .filter_map(gap_before)
+                .chain(inside.first().map(|it| it.verdict))
+                .collect();
+        }
+        let volume = inside.iter().map(|it| to_f64(it.candle.volume)).sum();
+        (volume, inside.iter().map(|it| it.verdict).fold(verdict, DataVerdict::max))
+    }
+
     /// Returns why the window may have had trades before its first candle, which would change RSI and ATR.
     fn doubt_before_first_hour(&self) -> Option<UnprovenReason> {
         let end_us = Interval::Hour.floor(self.as_of_us);
@@ -282,59 +366,6 @@ impl FactorInput<'_> {
         }
         Some(Reference { candle: last, verdict })
     }
-
-    fn bars(&self) -> Vec<Bar> {
-        let (mut bars, length) = (Vec::new(), Micros::HOUR);
-        let LastBreaks { confirmed_us, undecided_us } = self.breaks;
-        let hours =
-            &self.hours[self.hours.partition_point(|it| it.candle.open_us < confirmed_us)..];
-        for (index, hour) in hours.iter().enumerate() {
-            let across = (hour.candle.open_us < undecided_us).then_some(UnprovenReason::PriceBreak);
-            let bar = Bar { verdict: hour.verdict.with_doubt(across), ..Bar::of(hour) };
-            bars.push(bar);
-            let next = hours.get(index + 1);
-            let is_linked = hour.links_gaps() || next.is_some_and(IntervalCandle::links_gaps);
-            let next_us = next.map_or(Interval::Hour.floor(self.as_of_us), |it| it.candle.open_us);
-            bars.extend((hour.candle.open_us / length + 1..next_us / length).map(|quiet| {
-                let times = quiet * length..(quiet + 1) * length;
-                let verdict = (self.gap_verdict)(Interval::Hour, times, is_linked);
-                Bar::flat(
-                    bar.close,
-                    verdict.with_doubt(across.filter(|_| quiet * length < undecided_us)),
-                )
-            }));
-        }
-        bars
-    }
-}
-
-impl Bar {
-    fn of(IntervalCandle { candle, verdict, .. }: &IntervalCandle) -> Self {
-        let [high, low, close, volume] =
-            [candle.high, candle.low, candle.close, candle.volume].map(to_f64);
-        Self {
-            high,
-            low,
-            close,
-            volume,
-            quote_volume: candle.quote_volume.map_or((high + low + close) / 3.0 * volume, to_f64),
-            is_quote_volume_estimated: candle.quote_volume.is_none(),
-            verdict: *verdict,
-        }
-    }
-
-    fn flat(close: f64, verdict: DataVerdict) -> Self {
-        let (volume, quote_volume, is_quote_volume_estimated) = Default::default();
-        Self {
-            high: close,
-            low: close,
-            close,
-            volume,
-            quote_volume,
-            is_quote_volume_estimated,
-            verdict,
-        }
-    }
 }
 
 /// Returns the doubt about a candle if it also applies to the closing price. That of a file does. So does withheld or
@@ -344,15 +375,6 @@ fn doubt_about_close(candle: DataVerdict) -> Option<UnprovenReason> {
     candle.doubt().filter(|it| matches!(it, Imported | Contradicted | Withheld | Lost))
 }
 
-/// Returns Wilder's moving average of a measure of consecutive bars, seeded with the mean of the first period.
-fn wilder_average(bars: &[Bar], measure: impl Fn(&Bar, &Bar) -> f64) -> Option<f64> {
-    let (mut values, period) =
-        (bars.windows(2).map(|two| measure(&two[0], &two[1])), SMOOTHING_PERIOD as f64);
-    let seed = values.by_ref().take(SMOOTHING_PERIOD).sum::<f64>() / period;
-    (bars.len() > SMOOTHING_PERIOD)
-        .then(|| values.fold(seed, |mean, value| (mean * (period - 1.0) + value) / period))
-}
-
 fn ratio(part: f64, whole: f64) -> Option<f64> {
     (whole > 0.0).then(|| part / whole)
 }
@@ -360,197 +382,12 @@ fn ratio(part: f64, whole: f64) -> Option<f64> {
 /// Converts a number in units of 10^-18.
 pub fn to_f64(value: i128) -> f64 {
     // Dividing out trailing zeros as integers first avoids a rounding error in short decimals: 0.1 stays 0.1.
-    match value % 1_000_000_000 {
-        0 => (value / 1_000_000_000) as f64 / 1e9,
-        _ => value as f64 / 1e18,
+    match divide_exactly(value.cast_unsigned(), 9).and_then(|it| i64::try_from(it).ok()) {
+        Some(short) => short as f64 / 1e9,
+        None if value % 1_000_000_000 == 0 => (value / 1_000_000_000) as f64 / 1e9,
+        None => value as f64 / 1e18,
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::series::MinuteSum;
-    use crate::tables::trades::TableTrade;
-    use crate::tables::trades::tests::trade;
-    use cryptorun_core::types::quality::{DataEvidence, Quality};
-
-    const ONE: i128 = 1_000_000_000_000_000_000;
-    const HOUR: u64 = 3_600_000_000;
-    const PROVEN: DataVerdict = DataVerdict::Proven(DataEvidence::TradeIds);
-
-    fn candle(at_us: Micros, price: i128, quantity: i128) -> IntervalCandle {
-        let trade = TableTrade { at_us, price: price * ONE, quantity: quantity * ONE, ..trade(1) };
-        let candle = MinuteSum::of(&trade).finish(|_| true);
-        IntervalCandle::new(Interval::Minute, candle, true, PROVEN)
-    }
-
-    fn hour(n: u64, price: i128, quantity: i128) -> IntervalCandle {
-        IntervalCandle { interval: Interval::Hour, ..candle(Micros(n * HOUR), price, quantity) }
-    }
-
-    fn nearby(interval: Interval, candles: &[IntervalCandle]) -> [NearbyCandles<'_>; 6] {
-        [NearbyCandles { interval, candles }; 6]
-    }
-
-    /// Computes the factors of a source whose spans without candles are proven empty.
-    fn with_proven_gaps<'a>(
-        as_of_us: Micros,
-        hours: &'a [IntervalCandle],
-        nearby: [NearbyCandles<'a>; 6],
-    ) -> FactorRow {
-        let gap_verdict = &|_, _, _| PROVEN;
-        let (earlier_candle, breaks) = Default::default();
-        compute(&FactorInput { as_of_us, hours, earlier_candle, nearby, gap_verdict, breaks })
-            .unwrap()
-    }
-
-    #[test]
-    fn returns_from_longer_candles_are_estimated_or_null() {
-        let hours: Vec<_> =
-            (0..200).filter(|n| *n != 188).map(|n| hour(n, 100 + i128::from(n), 2)).collect();
-        let latest = [candle(Micros(200 * HOUR), 400, 1)];
-        let at = |minutes: u64| {
-            let mut nearby = nearby(Interval::Hour, &[]);
-            nearby[0] = NearbyCandles { interval: Interval::Minute, candles: &latest };
-            with_proven_gaps(Micros(200 * HOUR + minutes * 60_000_000), &hours, nearby)
-        };
-        let row = at(10);
-        assert_eq!((row.return_1h, row.return_4h), (None, None));
-        // The hour in which the period begins has no trade, so the previous close is exact.
-        assert_eq!(row.return_12h, Some(400.0 / 287.0 - 1.0));
-        assert_eq!(row.return_24h, Some(400.0 / 275.0 - 1.0));
-        assert_eq!(
-            row.reason,
-            "not recorded: return_1h, return_4h; estimated: return_24h, return_7d"
-        );
-        assert!(at(0).complete && at(0).return_1h == Some(299.0 / 298.0 - 1.0));
-    }
-
-    #[test]
-    fn turnover_is_estimated_from_the_typical_price_without_a_quote_volume() {
-        let mut hours: Vec<_> = (0..25).map(|n| hour(n, 10, 2)).collect();
-        let of = |hours: &[IntervalCandle]| {
-            with_proven_gaps(Micros(25 * HOUR), hours, nearby(Interval::Minute, &[]))
-        };
-        assert_eq!(
-            (of(&hours).turnover_24h, &*of(&hours).reason),
-            (Some(480.0), "history too short: return_7d")
-        );
-        (hours[7].candle.quote_volume, hours[7].candle.high) = (None, 13 * ONE);
-        let row = of(&hours);
-        assert_eq!((row.turnover_24h, row.quality), (Some(482.0), Some(Quality::Provisional)));
-        assert!(row.reason.starts_with("estimated: vwap, turnover_24h"), "{}", row.reason);
-    }
-
-    #[test]
-    fn span_without_candles_is_quiet_only_if_proven_empty() {
-        let hours: Vec<_> = (0..200)
-            .filter(|n| !(150..190).contains(n))
-            .map(|n| hour(n, 100 + i128::from(n), 1))
-            .collect();
-        let with = |doubt: Option<UnprovenReason>| {
-            let gap_verdict =
-                |_, times: Range<Micros>, _| {
-                    PROVEN.with_doubt(doubt.filter(|_| {
-                        times.start < Micros(190 * HOUR) && times.end > Micros(150 * HOUR)
-                    }))
-                };
-            let (as_of_us, hours, gap_verdict) = (200 * HOUR, &hours, &gap_verdict);
-            compute(&FactorInput {
-                as_of_us: Micros(as_of_us),
-                hours,
-                earlier_candle: None,
-                nearby: nearby(Interval::Minute, &[]),
-                gap_verdict,
-                breaks: LastBreaks::default(),
-            })
-            .unwrap()
-        };
-        let (quiet, imported) = (with(None), with(Some(UnprovenReason::Imported)));
-        let unknown = with(Some(UnprovenReason::NotRecorded));
-        assert!(quiet.complete && quiet.reason.is_empty());
-        assert_eq!(quiet.return_24h, Some(299.0 / 249.0 - 1.0));
-        assert_eq!((imported.rsi, imported.complete), (quiet.rsi, false));
-        assert_eq!(imported.quality, Some(Quality::Provisional));
-        assert_eq!(
-            [unknown.return_12h, unknown.return_24h, unknown.rsi, unknown.atr, unknown.vwap],
-            [None; 5]
-        );
-        assert_eq!((unknown.return_4h, unknown.return_7d), (quiet.return_4h, quiet.return_7d));
-        assert_eq!(
-            unknown.reason,
-            "not recorded: return_12h, return_24h, rsi, atr, vwap, relative_volume, turnover_24h"
-        );
-        assert_eq!((unknown.complete, unknown.quality), (false, Some(Quality::Unknown)));
-    }
-
-    #[test]
-    fn indicators_are_proven_only_if_their_whole_window_is() {
-        let hours: Vec<_> = (20..200).map(|n| hour(n, 100 + i128::from(n % 7), 1)).collect();
-        let with = |doubt: Option<UnprovenReason>| {
-            let row = compute(&FactorInput {
-                as_of_us: Micros(200 * HOUR),
-                hours: &hours,
-                earlier_candle: None,
-                nearby: nearby(Interval::Hour, &[]),
-                gap_verdict: &|_, times, _| {
-                    PROVEN.with_doubt(doubt.filter(|_| times.start < Micros(20 * HOUR)))
-                },
-                breaks: LastBreaks::default(),
-            });
-            row.map(|it| (it.rsi.is_some(), it.quality.unwrap())).unwrap()
-        };
-        assert_eq!(with(None), (true, Quality::Proven));
-        assert_eq!(with(Some(UnprovenReason::NotRecorded)), (true, Quality::Provisional));
-        assert_eq!(with(Some(UnprovenReason::Unavailable)), (false, Quality::Unknown));
-        assert_eq!(with(Some(UnprovenReason::Repairing)), (false, Quality::Unknown));
-    }
-
-    #[test]
-    fn price_from_a_file_is_provisional_and_void_outside_the_venues_hour() {
-        let hours: Vec<_> = (0..200).map(|n| hour(n, 100, 1)).collect();
-        let reason = |price| {
-            let mut minute = [candle(Micros(199 * HOUR), price, 1)];
-            (minute[0].candle.origin, minute[0].verdict) =
-                (CandleOrigin::File, UnprovenReason::Imported.into());
-            with_proven_gaps(
-                Micros(200 * HOUR + HOUR / 2),
-                &hours,
-                nearby(Interval::Minute, &minute),
-            )
-            .reason
-        };
-        assert_eq!(reason(100), "imported without proof: return_1h");
-        assert_eq!(reason(103), "contradicted by the venue: return_1h");
-    }
-
-    #[test]
-    fn factors_follow_their_definitions_and_short_history_gives_none() {
-        // The price rises by 1 each hour, and hour 28 has no trade.
-        let hours = (0..30)
-            .filter(|n| *n != 28)
-            .map(|n| hour(n, 100 + i128::from(n), if n == 29 { 46 } else { 24 }));
-        let mut hours: Vec<IntervalCandle> = hours.collect();
-        let minutes = [
-            candle(Micros(29 * HOUR), 129, 46),
-            candle(Micros(30 * HOUR), 258, 1),
-            candle(Micros(30 * HOUR + 600_000_000), 1, 1),
-        ];
-        let of = |hours: &[IntervalCandle]| {
-            with_proven_gaps(
-                Micros(30 * HOUR + 600_000_000),
-                hours,
-                nearby(Interval::Minute, &minutes),
-            )
-        };
-        let row = of(&hours);
-        assert_eq!((row.price, row.return_1h), (258.0, Some(1.0)));
-        assert_eq!((row.return_4h, row.return_7d), (Some(258.0 / 125.0 - 1.0), None));
-        assert_eq!((row.rsi, row.relative_volume, row.complete), (Some(100.0), Some(2.0), false));
-        assert!((row.atr.unwrap() - (13.0 / 14.0 * 13.0 + 2.0) / 14.0).abs() < 1e-12);
-        assert_eq!(row.reason, "history too short: return_7d");
-        hours[3].verdict = UnprovenReason::Unconfirmed.into();
-        assert!(of(&hours).reason.starts_with("not confirmed yet: rsi, atr;"));
-        assert_eq!((of(&hours[20..]).rsi, of(&hours[20..]).vwap), (None, None));
-    }
-}
+mod tests;

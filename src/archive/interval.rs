@@ -3,12 +3,19 @@
 use crate::InvalidOption;
 use cryptorun_core::types::market_time::Micros;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::cmp::Ordering;
+use std::sync::LazyLock;
 
 /// The time from the start of a week to the Unix epoch, which was a Thursday.
 const WEEK_OFFSET_US: Micros = Micros::days(3);
 
-/// A candle interval in UTC. Each is a multiple of every shorter one. Weeks begin on Monday.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+/// The longest interval that readers may ask for.
+const MULTIPLE_MINUTES_MAX: u16 = 30 * 1_440;
+/// The units of an interval's name with their minutes, longest first.
+const UNITS: [(&str, u64); 4] = [("w", 10_080), ("d", 1_440), ("h", 60), ("m", 1)];
+
+/// A candle interval in UTC, counted from the start of 1970. Whole weeks begin on Monday.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Interval {
     Minute,
     FiveMinutes,
@@ -19,10 +26,12 @@ pub enum Interval {
     TwelveHours,
     Day,
     Week,
+    /// Any other number of minutes, which only readers use. See [`Interval::parse_any`].
+    Multiple(u16),
 }
 
 impl Interval {
-    /// All intervals, shortest first.
+    /// The intervals that can be imported and fetched, shortest first. Each is a multiple of every shorter one.
     pub const ALL: [Self; 9] = [
         Self::Minute,
         Self::FiveMinutes,
@@ -39,8 +48,29 @@ impl Interval {
     pub const ABOVE_ONE_MINUTE: [Self; 5] =
         [Self::FiveMinutes, Self::QuarterHour, Self::Hour, Self::FourHours, Self::Day];
 
+    /// Parses any whole number of minutes up to 30 days.
+    pub fn parse_any(text: &str) -> Result<Self, InvalidOption> {
+        let minutes = parse_minutes(text).and_then(|it| u16::try_from(it).ok());
+        let multiple =
+            minutes.filter(|it| (1..=MULTIPLE_MINUTES_MAX).contains(it)).map(Self::Multiple);
+        text.parse().ok().or(multiple).ok_or_else(|| {
+            InvalidOption(
+                "an interval is a whole number of m, h, d or w up to 30 days, such as 3m or 2h"
+                    .to_owned(),
+            )
+        })
+    }
+
     pub fn as_str(self) -> &'static str {
+        static NAMES: LazyLock<Vec<String>> = LazyLock::new(|| {
+            let name = |minutes: u64| {
+                let (unit, length) = UNITS.into_iter().find(|it| minutes.is_multiple_of(it.1))?;
+                Some(format!("{}{unit}", minutes / length))
+            };
+            (0..=MULTIPLE_MINUTES_MAX.into()).filter_map(name).collect()
+        });
         match self {
+            Self::Multiple(minutes) => NAMES.get(usize::from(minutes)).map_or("", String::as_str),
             Self::Minute => "1m",
             Self::FiveMinutes => "5m",
             Self::QuarterHour => "15m",
@@ -64,6 +94,7 @@ impl Interval {
             Self::TwelveHours => 720,
             Self::Day => 1_440,
             Self::Week => 10_080,
+            Self::Multiple(minutes) => minutes.into(),
         }
     }
 
@@ -73,8 +104,15 @@ impl Interval {
 
     /// Rounds a time down to the start of its interval.
     pub fn floor(self, at_us: Micros) -> Micros {
-        let offset = if self == Self::Week { WEEK_OFFSET_US } else { Micros::ZERO };
-        at_us.saturating_sub((at_us % self.micros() + offset) % self.micros())
+        // A division by a constant is several times faster, and these two are used most.
+        match self {
+            Self::Minute => at_us.floor(Micros::MINUTE),
+            Self::Hour => at_us.floor(Micros::HOUR),
+            _ if self.base() == Self::Week => {
+                at_us.saturating_sub((at_us % self.micros() + WEEK_OFFSET_US) % self.micros())
+            }
+            _ => at_us.floor(self.micros()),
+        }
     }
 
     /// Rounds a time up to an interval boundary.
@@ -82,7 +120,14 @@ impl Interval {
         self.floor(at_us.saturating_add(self.micros() - Micros(1)))
     }
 
-    /// Returns the next shorter interval.
+    /// Returns the longest of [`Self::ALL`] that divides this interval.
+    pub fn base(self) -> Self {
+        let Self::Multiple(minutes) = self else { return self };
+        let divides = |it: &Self| u64::from(minutes).is_multiple_of(it.minutes());
+        Self::ALL.into_iter().rfind(divides).unwrap_or(Self::Minute)
+    }
+
+    /// Returns the next shorter one of [`Self::ALL`].
     pub fn shorter(self) -> Option<Self> {
         Self::ALL.into_iter().rfind(|it| *it < self)
     }
@@ -93,22 +138,39 @@ impl Interval {
             Self::HalfHour => Self::QuarterHour,
             Self::TwelveHours => Self::FourHours,
             Self::Week => Self::Day,
+            Self::Multiple(_) => self.base().stored(),
             stored => stored,
         }
     }
 }
 
+fn parse_minutes(text: &str) -> Option<u64> {
+    // `M` is not folded to lower case, because `1M` is a month at most venues.
+    let name =
+        text.trim().replace('H', "h").replace('D', "d").replace('W', "w").replace("min", "m");
+    UNITS.into_iter().find_map(|(unit, minutes)| {
+        name.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(minutes)
+    })
+}
+
+impl Ord for Interval {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.minutes().cmp(&other.minutes())
+    }
+}
+
+impl PartialOrd for Interval {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+/// Parses one of [`Interval::ALL`].
 impl std::str::FromStr for Interval {
     type Err = InvalidOption;
 
     fn from_str(text: &str) -> Result<Self, InvalidOption> {
-        // `M` is not folded to lower case, because `1M` is a month at most venues.
-        let name =
-            text.trim().replace('H', "h").replace('D', "d").replace('W', "w").replace("min", "m");
-        let units = [("m", 1), ("h", 60), ("d", 1_440), ("w", 10_080)];
-        let minutes = units.into_iter().find_map(|(unit, minutes)| {
-            name.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(minutes)
-        });
+        let minutes = parse_minutes(text);
         Self::ALL.into_iter().find(|it| Some(it.minutes()) == minutes).ok_or_else(|| {
             InvalidOption("the intervals are 1m, 5m, 15m, 30m, 1h, 4h, 12h, 1d and 1w".to_owned())
         })
@@ -146,6 +208,21 @@ mod tests {
         assert_eq!(Interval::Week.floor(monday), monday);
         assert_eq!(Interval::Week.ceil(at("2025-12-29T00:00:01Z")), monday);
         assert_eq!(Interval::Week.floor(Micros(1)), Micros::ZERO);
+    }
+
+    #[test]
+    fn readers_may_ask_for_any_multiple() {
+        for (text, name, base) in
+            [("120m", "2h", "1h"), ("90m", "90m", "30m"), ("14d", "2w", "1w"), ("60m", "1h", "1h")]
+        {
+            let interval = Interval::parse_any(text).unwrap();
+            assert_eq!((interval.as_str(), interval.base().as_str()), (name, base));
+            let start = interval.floor(Micros::days(20_000) + Micros(1));
+            assert_eq!(interval.base().floor(start), start);
+        }
+        for text in ["0m", "31d", "1M", "30s", "1.5h"] {
+            assert!(Interval::parse_any(text).is_err(), "{text}");
+        }
     }
 
     #[test]

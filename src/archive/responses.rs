@@ -42,6 +42,9 @@ pub struct DataOrigin {
     pub withheld: Vec<WithheldMinute>,
     /// The venue time up to which the feeds of all sources had been processed.
     pub watermark: WallTime,
+    /// For candles and the latest factors, the end of the last minute that is finished for the whole scope.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub finished_to: Option<WallTime>,
     /// The version of each history table that was available; empty if this worker has no tables for the caller.
     pub tables: BTreeMap<String, u64>,
     /// Reasons why the rows may mislead although each is right, such as a range that predates the recorded universe.
@@ -70,7 +73,7 @@ pub struct WithheldMinute {
 pub struct DataCandle {
     pub venue: String,
     pub symbol: String,
-    /// `1m`, `5m`, `15m`, `30m`, `1h`, `4h`, `12h`, `1d` or `1w`.
+    /// The length in its largest whole unit, such as `90m`, `4h` or `1w`.
     pub interval: String,
     /// The start of the interval.
     #[serde(with = "rfc3339")]
@@ -92,7 +95,7 @@ pub struct DataCandle {
     pub closed: bool,
     /// Whether the candle is known to include every trade, which means that `quality` is `proven`.
     pub complete: bool,
-    /// Grows when late trades change the candle.
+    /// Grows when late trades or a proof change the closed candle.
     pub revision: u32,
     /// Whether the candle is proven to include every trade.
     #[serde(default)]
@@ -231,7 +234,8 @@ pub struct FactorRow {
     /// Whether the book reached 2 % on both sides. If not, the depths are lower bounds.
     #[serde(default)]
     pub depth_complete_2: Option<bool>,
-    /// The start of the last minute with a trade, or of a longer candle if no finer one is stored.
+    /// The time of the last trade, even after `as_of`. For a past time or a pair that is not recorded, the start of the
+    /// last minute with a trade, or of a longer candle if no finer one is stored.
     #[serde(default, with = "rfc3339::optional")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>, format = DateTime))]
     pub last_trade: Option<WallTime>,
@@ -257,6 +261,18 @@ pub struct FactorRow {
     #[serde(default, with = "rfc3339::optional")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>, format = DateTime))]
     pub known_at: Option<WallTime>,
+    /// The price divided by that of 5m earlier, minus 1.
+    #[serde(default)]
+    pub return_5m: Option<f64>,
+    /// The price divided by that of 15m earlier, minus 1.
+    #[serde(default)]
+    pub return_15m: Option<f64>,
+    /// The volume of the 15 minutes before `as_of`, divided by the mean of such spans in the 24 full hours before them.
+    #[serde(default)]
+    pub relative_volume_15m: Option<f64>,
+    /// The volume of the 60 minutes before `as_of`, divided by the mean of the 24 full hours before them.
+    #[serde(default)]
+    pub relative_volume_1h: Option<f64>,
     #[serde(flatten)]
     pub qualities: FactorQualities,
 }
@@ -276,23 +292,30 @@ pub struct FactorQualities {
     pub vwap_quality: Option<Quality>,
     pub relative_volume_quality: Option<Quality>,
     pub turnover_24h_quality: Option<Quality>,
+    pub return_5m_quality: Option<Quality>,
+    pub return_15m_quality: Option<Quality>,
+    pub relative_volume_15m_quality: Option<Quality>,
+    pub relative_volume_1h_quality: Option<Quality>,
 }
 
 impl FactorQualities {
-    /// Returns each quality with the name of its factor.
-    pub fn by_factor(&mut self) -> [(&'static str, &mut Option<Quality>); 11] {
+    pub fn each_mut(&mut self) -> [&mut Option<Quality>; 15] {
         [
-            ("price", &mut self.price_quality),
-            ("return_1h", &mut self.return_1h_quality),
-            ("return_4h", &mut self.return_4h_quality),
-            ("return_12h", &mut self.return_12h_quality),
-            ("return_24h", &mut self.return_24h_quality),
-            ("return_7d", &mut self.return_7d_quality),
-            ("rsi", &mut self.rsi_quality),
-            ("atr", &mut self.atr_quality),
-            ("vwap", &mut self.vwap_quality),
-            ("relative_volume", &mut self.relative_volume_quality),
-            ("turnover_24h", &mut self.turnover_24h_quality),
+            &mut self.price_quality,
+            &mut self.return_1h_quality,
+            &mut self.return_4h_quality,
+            &mut self.return_12h_quality,
+            &mut self.return_24h_quality,
+            &mut self.return_7d_quality,
+            &mut self.rsi_quality,
+            &mut self.atr_quality,
+            &mut self.vwap_quality,
+            &mut self.relative_volume_quality,
+            &mut self.turnover_24h_quality,
+            &mut self.return_5m_quality,
+            &mut self.return_15m_quality,
+            &mut self.relative_volume_15m_quality,
+            &mut self.relative_volume_1h_quality,
         ]
     }
 }

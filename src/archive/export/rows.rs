@@ -111,6 +111,14 @@ impl ExportRow for FactorRow {
         ("vwap_quality", |it| quality(it.qualities.vwap_quality)),
         ("relative_volume_quality", |it| quality(it.qualities.relative_volume_quality)),
         ("turnover_24h_quality", |it| quality(it.qualities.turnover_24h_quality)),
+        ("return_5m", |it| Float(it.return_5m)),
+        ("return_15m", |it| Float(it.return_15m)),
+        ("relative_volume_15m", |it| Float(it.relative_volume_15m)),
+        ("relative_volume_1h", |it| Float(it.relative_volume_1h)),
+        ("return_5m_quality", |it| quality(it.qualities.return_5m_quality)),
+        ("return_15m_quality", |it| quality(it.qualities.return_15m_quality)),
+        ("relative_volume_15m_quality", |it| quality(it.qualities.relative_volume_15m_quality)),
+        ("relative_volume_1h_quality", |it| quality(it.qualities.relative_volume_1h_quality)),
     ];
 
     fn example() -> Self {

@@ -14,7 +14,7 @@ use crate::query::QueryError;
 use crate::query::candles::{LiveSource, is_source_selected};
 use crate::query::factors::Memberships;
 use crate::query::history::TableSnapshot;
-use crate::query::limit::{CandleChunks, RowLimit, estimate_rows};
+use crate::query::limit::{CandleChoice, CandleChunks, RowLimit, estimate_rows};
 use crate::query::reads::{LIVE_PAGE_TRADES, ReadableScopes};
 use crate::tiers::cold::TRADES;
 use axum::http::HeaderMap;
@@ -63,11 +63,12 @@ pub(super) async fn candles(
     };
     let latest = |intervals: u64| {
         let end = interval.ceil(selection.times.end.min(at.unwrap_or(now).micros() + Micros(1)));
+        let intervals = intervals.saturating_add(q.closed.into());
         end.saturating_sub(interval.micros().saturating_mul(intervals))..selection.times.end
     };
     // Choose the time range whose quality the response header reports. Without `since`, that is the last `limit`
     // intervals. Older rows may also be returned, and each reports its own quality.
-    let assessed = match (q.limit, &q.since) {
+    let mut assessed = match (q.limit, &q.since) {
         (limit, None) => selection.during(latest(limit.unwrap_or(DEFAULT_INTERVALS))),
         (_, Some(_)) => selection.clone(),
     };
@@ -75,12 +76,20 @@ pub(super) async fn candles(
         selection.clone_from(&assessed);
     }
     let (reader, history) = api.candle_reader(&scopes, &selection, at).await?;
-    api.worker.budget.admit(estimate_rows(&reader, interval, &selection, limit)).await?;
+    let summed = interval.minutes() / interval.base().minutes();
+    api.worker.budget.admit(estimate_rows(&reader, interval, &selection, limit) * summed).await?;
+    if q.closed
+        && let Some(closed_us) = reader.closed_to_us(&selection)
+    {
+        assessed.times.end =
+            assessed.times.end.min(interval.floor(closed_us)).max(assessed.times.start);
+    }
     let summary = match (&scopes.warm, &history) {
         (None, Some(history)) => api.summary_of_trades(&scopes, history, &assessed, false),
         _ => reader.quality_summary(interval, &assessed),
     };
     let mut origin = api.data_origin(&scopes, history.as_ref(), summary);
+    origin.finished_to = reader.finished_to();
     if q.since.is_some() {
         if selection.symbols.is_empty() {
             origin
@@ -93,7 +102,8 @@ pub(super) async fn candles(
     let sources = scopes.main.sources.snapshot();
     let open = move || {
         let members = Memberships::new(&sources);
-        Ok((CandleChunks::new(&reader, &members, interval, &selection, limit)?, reader))
+        let choice = CandleChoice { interval, limit, is_closed_only: q.closed };
+        Ok((CandleChunks::new(&reader, &members, &selection, choice)?, reader))
     };
     let (mut chunks, reader) = api.budget.run(open).await?;
     warnings::add_breaks(&mut origin, Ok(std::mem::take(&mut chunks.breaks)));
@@ -108,8 +118,8 @@ pub(super) async fn trades(
     Params(q): Params<RowsQuery>,
 ) -> ApiResult<Response> {
     let now = api.session.reader_time();
-    if q.interval.is_some() || q.limit.is_some() {
-        let text = "trades are selected by since and until, not by interval or limit";
+    if q.interval.is_some() || q.limit.is_some() || q.closed {
+        let text = "trades are selected by since and until, not by interval, limit or closed";
         return Err(problem(400, "malformed_query", text));
     }
     let (scopes, at) =

@@ -6,8 +6,7 @@
 
 mod fair_pool;
 
-use super::QueryError;
-use super::limit::CHUNK_ROWS;
+use super::{CHUNK_ROWS, QueryError};
 use cryptorun_platform::spawn::Spawn;
 pub use fair_pool::Grant;
 use fair_pool::{FairPool, Share};

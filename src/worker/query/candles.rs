@@ -46,7 +46,7 @@ pub struct CandleReader {
     /// least this new.
     pub position: Position,
     /// How far the minutes had closed then.
-    pub closing: Closing,
+    closing: Closing,
     /// Whether the warm scope's records state how far each source's trades are complete. Records of releases before
     /// 0.4.0 do not.
     has_completeness_proofs: bool,
@@ -162,6 +162,16 @@ impl CandleReader {
         self.now_us
     }
 
+    /// Returns the end of the last minute that is finished for the whole warm scope.
+    pub fn finished_to(&self) -> Option<WallTime> {
+        Some(self.closing.finished.start().wall()).filter(|it| it.0 > 0)
+    }
+
+    /// Returns the latest time up to which a selected source's candles have closed.
+    pub fn closed_to_us(&self, selection: &Selection) -> Option<Micros> {
+        self.sources(selection).map(|it| it.closed_to_us).max()
+    }
+
     /// Returns the selected sources of all tiers: the live ones, then the others.
     pub fn sources<'a>(&'a self, selection: &'a Selection) -> impl Iterator<Item = SourceView<'a>> {
         let stored =
@@ -235,27 +245,30 @@ impl CandleReader {
         firsts.into_iter().flatten().min()
     }
 
-    /// Returns the last one-minute candle in `times` straight from the warm tier, or `None` if the tables may have a
-    /// different one. This is much cheaper than [`Self::read`].
-    pub(super) fn last_warm_minute(
+    /// Returns the one-minute candles in `span`, and the last one before it in that hour. They come straight from the warm
+    /// tier, which is much cheaper than [`Self::read`], so the result is `None` if the tables may have different ones.
+    pub(super) fn last_warm_minutes(
         &self,
         source: SourceView<'_>,
-        times: Range<Micros>,
-    ) -> Result<Option<Option<IntervalCandle>>, QueryError> {
+        span: Range<Micros>,
+    ) -> Result<Option<Vec<IntervalCandle>>, QueryError> {
         let Some((warm, live)) = self.warm.as_ref().zip(source.live) else { return Ok(None) };
+        let times = Interval::Hour.floor(span.start.saturating_sub(Micros(1)))..span.end;
         let is_live = times.start >= live.timeline.live_from_us().max(self.expired_before_us);
-        let has_external =
-            live.timeline.external().is_some_and(|it| it.overlaps(None, Interval::Minute, &times));
-        if !is_live || has_external || self.has_imported_trades(source, &times) {
+        let has_external = || {
+            live.timeline.external().is_some_and(|it| it.overlaps(None, Interval::Minute, &times))
+        };
+        if !is_live || has_external() || self.has_imported_trades(source, &times) {
             return Ok(None);
         }
-        // The candle before the last one shows whether ids are missing between the two.
+        // One more candle shows whether ids are missing before the first.
+        let limit = usize::try_from((span.end - span.start) / Micros::MINUTE).unwrap_or(0) + 2;
         let rows = warm.query_blocking(|store| {
-            store.candles_latest(&live.source, times.start, times.end, 2)
+            store.candles_latest(&live.source, times.start, times.end, limit)
         })?;
-        let rows = self.overlay_fork(rows, live, &times, 2);
-        let last = live.served_minutes(warm, rows, times).0.pop();
-        Ok(Some(last.map(|it| assess(Interval::Minute, it, &live.timeline, live.closed_to_us))))
+        let rows = self.overlay_fork(rows, live, &times, limit);
+        let assess = |it| assess(Interval::Minute, it, &live.timeline, live.closed_to_us);
+        Ok(Some(live.served_minutes(warm, rows, times).0.into_iter().map(assess).collect()))
     }
 
     /// Returns whether imported trades may lie in `times`.

@@ -1,6 +1,7 @@
 //! Computes the factors of the selected sources, for the latest time or for past times.
 
 pub mod breaks;
+mod fine;
 mod inputs;
 mod known_at;
 mod membership;
@@ -13,6 +14,7 @@ use super::QueryError;
 use super::candles::{CandleReader, SourceView, selection_of};
 use crate::ingest::ids::IdSet;
 use crate::ingest::ids::MinuteSet;
+use crate::ingest::model::Source;
 use crate::tiers::quality::ExternalCover;
 use crate::tiers::sources::SourceSet;
 use cryptorun_archive::break_decisions::BreakDecision;
@@ -24,15 +26,18 @@ use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::{Quality, UnprovenReason};
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::{Millis, WallTime};
-use inputs::{FactorRequest, PRICE_LOOKBACK_US};
+use inputs::{PRICE_LOOKBACK_US, SourceRequest};
 use membership::Standing;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use windows::HourlyWindows;
+use windows::{FactorRequest, HourlyWindows};
 
-/// Factors older than this are marked incomplete. The limit is the sum of one minute, the time allowed for late trades,
-/// the longest batch interval and a margin.
-const AS_OF_AGE_MAX: Millis = Millis::secs(150);
+/// Factors older than this are marked incomplete. The limit is the sum of one minute, the longest batch interval and a
+/// margin.
+pub const AS_OF_AGE_MAX: Millis = Millis::secs(150);
+
+/// The latest factors are computed for this many sources at a time, which bounds the memory of their candles.
+const SOURCES_PER_BATCH: usize = 128;
 
 pub const TRADING: &str = "trading";
 const HALTED: &str = "halted";
@@ -47,6 +52,8 @@ pub const STATUSES: [&str; 5] = [TRADING, HALTED, DELISTED, UNFOLLOWED, IMPORTED
 pub struct Factors {
     pub row: FactorRow,
     pub symbol: Symbol,
+    /// The source, if it was ever recorded live.
+    pub live: Option<Source>,
     /// The time up to which the source's prices are [known](known_to). For a pair that is trading, this is at most
     /// a minute after `row.as_of`, because later trades are not in a closed candle yet.
     pub proven_to: WallTime,
@@ -78,16 +85,25 @@ impl Factors {
         self.row.status == TRADING
     }
 
+    /// Returns whether the scope still records the source's trades.
+    pub fn is_recorded(&self) -> bool {
+        [TRADING, HALTED].contains(&self.row.status.as_str())
+    }
+
     /// Returns the row as of `now`. Factors older than [`AS_OF_AGE_MAX`] are neither complete nor current.
     pub fn row_at(&self, now: WallTime) -> FactorRow {
-        let mut row =
-            FactorRow { staleness: now.since(self.proven_to), time: Some(now), ..self.row.clone() };
+        self.clone().into_row_at(now)
+    }
+
+    fn into_row_at(self, now: WallTime) -> FactorRow {
+        let mut row = self.row;
+        (row.staleness, row.time) = (now.since(self.proven_to), Some(now));
         if now.since(row.as_of) > AS_OF_AGE_MAX {
             let reason = format!("{}: as_of", UnprovenReason::Overdue.as_str());
             row.reason =
                 if row.reason.is_empty() { reason } else { format!("{reason}; {}", row.reason) };
             row.current = Some(false);
-            for (_, quality) in row.qualities.by_factor() {
+            for quality in row.qualities.each_mut() {
                 *quality = (*quality).max(Some(Quality::Unknown));
             }
             (row.complete, row.quality) = (false, row.quality.max(Some(Quality::Unknown)));
@@ -97,16 +113,21 @@ impl Factors {
 
     /// Adds a source's standing to its factors. `is_traded` says whether they follow its market.
     fn new(
-        row: FactorRow,
+        mut row: FactorRow,
         source: SourceView<'_>,
         Standing { status, in_universe }: Standing,
         is_traded: bool,
         proven_to: WallTime,
     ) -> Self {
-        let (complete, current) =
-            (row.complete && is_traded, Some(is_traded && in_universe != Some(false)));
-        let row = FactorRow { complete, status: status.to_owned(), in_universe, current, ..row };
-        Self { row, symbol: source.symbol.clone(), proven_to }
+        row.complete &= is_traded;
+        (row.status, row.in_universe) = (status.to_owned(), in_universe);
+        row.current = Some(is_traded && in_universe != Some(false));
+        Self {
+            row,
+            symbol: source.symbol.clone(),
+            live: source.live.map(|it| it.source.clone()),
+            proven_to,
+        }
     }
 }
 
@@ -229,14 +250,27 @@ fn compute_due<'a>(
         reader,
         &Vec::from_iter(by_hour.range((true, Micros::ZERO)..).flat_map(|it| it.1).copied()),
     )?;
-    for ((is_recorded, _), requests) in by_hour {
-        let computed = match is_recorded {
-            true => inputs::compute_from_hours(reader, members, &requests, &|it| {
-                windows.candles(it).into()
-            })?,
-            false => inputs::compute(reader, members, &requests)?,
-        };
-        rows.extend(requests.iter().zip(computed).filter_map(|(it, row)| Some((it.source, row?))));
+    for ((is_recorded, hour_us), requests) in by_hour {
+        for batch in requests.chunks(SOURCES_PER_BATCH) {
+            let sources = batch.iter().map(|it| it.source);
+            let hours: Vec<_> = match is_recorded {
+                true => sources.map(|it| windows.candles(it)).collect(),
+                false => {
+                    let selection =
+                        selection_of(sources.clone(), inputs::window_of(hour_us, hour_us));
+                    let all = reader.read(Interval::Hour, &selection)?;
+                    sources.map(|it| it.rows_in(&all, |it| &it.candle).to_vec()).collect()
+                }
+            };
+            let requests = batch.iter().zip(&hours).map(|(it, hours)| SourceRequest {
+                source: it.source,
+                times_us: vec![it.as_of_us],
+                hours,
+            });
+            let computed = inputs::compute(reader, members, &Vec::from_iter(requests))?;
+            let computed = batch.iter().zip(computed.into_iter().flatten());
+            rows.extend(computed.filter_map(|(it, row)| Some((it.source, row?.0))));
+        }
     }
     Ok(rows)
 }

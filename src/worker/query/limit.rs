@@ -1,9 +1,9 @@
 //! Streams the selected candles in windows of time, limits the rows of each source, and marks price breaks.
 
-use super::QueryError;
 use super::candles::CandleReader;
 use super::factors::Memberships;
 use super::steps::{BreakMarks, LargeSteps};
+use super::{CHUNK_ROWS, QueryError};
 use cryptorun_archive::breaks::PriceBreak;
 use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::interval::Interval;
@@ -12,8 +12,6 @@ use cryptorun_archive::tables::candles::TableCandle;
 use cryptorun_core::types::market_time::Micros;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Approximate number of rows held in memory at a time.
-pub(super) const CHUNK_ROWS: u64 = 100_000;
 /// The number of windows in which the candle before a response is sought before days are read instead.
 const NEAR_WINDOWS: u32 = 2;
 
@@ -23,6 +21,14 @@ pub enum RowLimit {
     All,
     First(u64),
     Last(u64),
+}
+
+/// The candles that a reader asks for.
+#[derive(Clone, Copy)]
+pub struct CandleChoice {
+    pub interval: Interval,
+    pub limit: RowLimit,
+    pub is_closed_only: bool,
 }
 
 /// The rows of a response. Its price breaks are known before the first row is sent.
@@ -37,6 +43,7 @@ pub struct CandleChunks {
 #[derive(Clone)]
 struct Windows {
     interval: Interval,
+    is_closed_only: bool,
     /// Its start time advances as windows are read.
     selection: Selection,
     /// The sources that may have further rows.
@@ -55,11 +62,10 @@ impl CandleChunks {
     pub fn new(
         reader: &CandleReader,
         members: &Memberships<'_>,
-        interval: Interval,
         selection: &Selection,
-        limit: RowLimit,
+        choice: CandleChoice,
     ) -> Result<Self, QueryError> {
-        let (mut windows, mut steps) = Windows::open(reader, interval, selection, limit)?;
+        let (mut windows, mut steps) = Windows::open(reader, selection, choice)?;
         let (mut read_ahead, mut count) = (VecDeque::new(), 0);
         while count < CHUNK_ROWS
             && let Some(rows) = windows.next(reader)?
@@ -68,7 +74,7 @@ impl CandleChunks {
             count += rows.len() as u64;
             read_ahead.push_back(rows);
         }
-        let rest = match limit {
+        let rest = match choice.limit {
             RowLimit::All => windows.clone().with_longer_candles(),
             RowLimit::First(_) | RowLimit::Last(_) => windows.clone(),
         };
@@ -116,7 +122,11 @@ pub fn breaks_during(
         _ => Interval::Day,
     };
     let whole = selection.during(interval.floor(start)..end);
-    let (windows, mut steps) = Windows::open(reader, interval, &whole, RowLimit::All)?;
+    let (windows, mut steps) = Windows::open(
+        reader,
+        &whole,
+        CandleChoice { interval, limit: RowLimit::All, is_closed_only: false },
+    )?;
     windows.add_to(reader, &mut steps)?;
     let mut breaks = steps.breaks(reader, members, end)?;
     breaks.retain(|it| it.time.micros() >= start);
@@ -127,9 +137,8 @@ impl Windows {
     /// Also returns the steps after each source's last candle before its rows, because a reader may join two responses.
     fn open(
         reader: &CandleReader,
-        interval: Interval,
         selection: &Selection,
-        limit: RowLimit,
+        CandleChoice { interval, limit, is_closed_only }: CandleChoice,
     ) -> Result<(Self, LargeSteps), QueryError> {
         let (rows, firsts) = (limit.rows(), reader.first_times(selection));
         let remaining_by_source = |(source, first_us)| {
@@ -140,8 +149,9 @@ impl Windows {
         let end = interval.ceil(selection.times.end.min(reader.now_us() + Micros::HOUR));
         let selection = selection.during(interval.ceil(selection.times.start)..end);
         let window_us =
-            rows.min(intervals_max(remaining_by_source.len())).max(1) * interval.micros();
-        let mut windows = Self { interval, selection, remaining_by_source, window_us };
+            rows.min(intervals_max(interval, remaining_by_source.len())).max(1) * interval.micros();
+        let mut windows =
+            Self { interval, is_closed_only, selection, remaining_by_source, window_us };
         let previous = match limit {
             RowLimit::Last(rows) => windows.start_at_last(reader, rows)?,
             _ => windows.read_back(reader, windows.selection.times.start.min(end), 0)?.previous,
@@ -165,7 +175,7 @@ impl Windows {
             .filter(|(_, it)| it.from_us < end)
             .map(|(source, _)| source);
         let mut rows =
-            reader.read(self.interval, &Selection::of_sources(due).during(start..end))?;
+            self.read(reader, self.interval, &Selection::of_sources(due).during(start..end))?;
         let mut is_kept = Vec::with_capacity(rows.len());
         for of_source in rows.chunk_by(|a, b| a.candle.has_same_source(&b.candle)) {
             let mut wanted = self.remaining_by_source.get_mut(&of_source[0].candle.source());
@@ -179,6 +189,19 @@ impl Windows {
         self.window_us =
             next_window_us(self.interval, self.window_us, self.remaining_by_source.len());
         Ok(Some(rows))
+    }
+
+    fn read(
+        &self,
+        reader: &CandleReader,
+        interval: Interval,
+        selection: &Selection,
+    ) -> Result<Vec<IntervalCandle>, QueryError> {
+        let mut rows = reader.read(interval, selection)?;
+        if self.is_closed_only {
+            rows.retain(|it| it.closed);
+        }
+        Ok(rows)
     }
 
     fn add_to(mut self, reader: &CandleReader, steps: &mut LargeSteps) -> Result<(), QueryError> {
@@ -197,8 +220,9 @@ impl Windows {
             self.remaining_by_source
                 .values_mut()
                 .for_each(|it| it.from_us = interval.floor(it.from_us));
-            self.window_us = intervals_max(self.remaining_by_source.len()) * interval.micros();
-            self.interval = interval;
+            self.window_us =
+                intervals_max(interval, self.remaining_by_source.len()) * interval.micros();
+            (self.interval, self.is_closed_only) = (interval, false);
         }
         self
     }
@@ -227,8 +251,8 @@ impl Windows {
         let mut lacking: BTreeMap<&String, u64> =
             self.remaining_by_source.keys().map(|source| (source, rows)).collect();
         let mut found = LastRows::default();
-        let mut window_us =
-            rows.saturating_add(1).min(intervals_max(lacking.len())) * self.interval.micros();
+        let mut window_us = rows.saturating_add(1).min(intervals_max(self.interval, lacking.len()))
+            * self.interval.micros();
         let (mut interval, mut round) = (self.interval, 0);
         loop {
             let first_of = |source: &String| self.remaining_by_source[source].from_us;
@@ -237,10 +261,11 @@ impl Windows {
                 return Ok(found);
             };
             // Only the close of the candle before is needed, and it may lie years back or not exist.
-            if round >= NEAR_WINDOWS
-                && interval < Interval::Day
-                && lacking.values().all(|it| *it == 0)
-            {
+            let needs_only_closes = lacking.values().all(|it| *it == 0);
+            if needs_only_closes {
+                interval = interval.base();
+            }
+            if round >= NEAR_WINDOWS && interval < Interval::Day && needs_only_closes {
                 match Interval::Day.floor(end) {
                     day if day == end => {
                         (interval, window_us) = (Interval::Day, Interval::Week.micros())
@@ -250,7 +275,7 @@ impl Windows {
             }
             let start = interval.floor(end.saturating_sub(window_us).max(first_us));
             let window = Selection::of_sources(lacking.keys().copied()).during(start..end);
-            let candles = reader.read(interval, &window)?;
+            let candles = self.read(reader, interval, &window)?;
             for own in candles.chunk_by(|a, b| a.candle.has_same_source(&b.candle)) {
                 let source = own[0].candle.source();
                 let Some(count) = lacking.get_mut(&source) else { continue };
@@ -296,9 +321,10 @@ impl RemainingRows {
 
 /// Returns the next window's length. Windows grow so that sparse sources need few reads.
 fn next_window_us(interval: Interval, window_us: Micros, sources: usize) -> Micros {
-    window_us.saturating_mul(4).min(intervals_max(sources) * interval.micros())
+    window_us.saturating_mul(4).min(intervals_max(interval, sources) * interval.micros())
 }
 
-fn intervals_max(sources: usize) -> u64 {
-    (CHUNK_ROWS / sources.max(1) as u64).max(1)
+/// Returns how many intervals fit in a window. A multiple counts as the candles that it is summed from.
+fn intervals_max(interval: Interval, sources: usize) -> u64 {
+    (CHUNK_ROWS / sources.max(1) as u64 / (interval.minutes() / interval.base().minutes())).max(1)
 }

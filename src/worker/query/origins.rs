@@ -8,8 +8,8 @@
 //! 4. a file's candles, if they cover it and shorter candles of the first two origins do not;
 //! 5. the sum of the next shorter interval, to which the same rules apply.
 
-use super::QueryError;
 use super::candles::{CandleReader, SourceView, selection_of};
+use super::{CHUNK_ROWS, QueryError};
 use crate::ingest::ids::MinuteSet;
 use crate::tiers::quality::{ExternalCover, minutes_of, times_of};
 use cryptorun_archive::file::scan::Selection;
@@ -45,6 +45,9 @@ impl CandleReader {
         interval: Interval,
         selection: &Selection,
     ) -> Result<Vec<IntervalCandle>, QueryError> {
+        if interval != interval.base() {
+            return self.read_multiple(interval, selection);
+        }
         let own = match interval.stored() {
             stored if stored == interval => self.read_from_trades(interval, selection)?,
             shorter => self.sum(interval, &self.read(shorter, selection)?),
@@ -76,6 +79,25 @@ impl CandleReader {
         self.add_external(interval, &spans, &mut rows)?;
         self.add_sums(interval, &spans, &mut rows)?;
         rows.sort_by(|a, b| a.candle.sort_key().cmp(&b.candle.sort_key()));
+        Ok(rows)
+    }
+
+    /// Sums an interval from its base, for so few sources at a time that the shorter candles fit in memory.
+    fn read_multiple(
+        &self,
+        interval: Interval,
+        selection: &Selection,
+    ) -> Result<Vec<IntervalCandle>, QueryError> {
+        let (base, times, mut rows) = (interval.base(), &selection.times, Vec::new());
+        let mut sources: Vec<_> = self.sources(selection).collect();
+        sources.sort_by_key(|it| (it.venue, it.symbol));
+        let per_source = (times.end.saturating_sub(times.start) / base.micros()).max(1);
+        for batch in sources.chunks(usize::try_from(CHUNK_ROWS / per_source).unwrap_or(0).max(1)) {
+            let parts = self.read(base, &selection_of(batch.iter().copied(), times.clone()))?;
+            rows.extend(
+                batch.iter().flat_map(|it| self.sum(interval, it.rows_in(&parts, |it| &it.candle))),
+            );
+        }
         Ok(rows)
     }
 

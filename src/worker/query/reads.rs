@@ -11,6 +11,7 @@ use crate::query::factors::Memberships;
 use crate::query::history::TableSnapshot;
 use crate::query::limit::breaks_during;
 use crate::query::timelines::{self, QualitySummary};
+use crate::storage::fenced_log::proofs::Closing;
 use crate::tiers::cold::last_replicated_seq;
 use crate::tiers::cold::to_table_trade;
 use crate::tiers::handle::{ScopeData, ScopeHandle};
@@ -52,6 +53,15 @@ impl ReadableScopes {
     pub fn fork_watermark(&self) -> Option<WallTime> {
         let ScopeData::Candles(candles) = &self.main.rows else { return None };
         Some(candles.isolated_rows().freshness().filter(|_| self.with_fork)?.1)
+    }
+
+    /// Returns how far the minutes that the caller gets have closed.
+    pub fn closing(&self) -> Closing {
+        let fork = match &self.main.rows {
+            ScopeData::Candles(it) if self.with_fork => it.isolated_rows().freshness(),
+            _ => None,
+        };
+        fork.map_or_else(|| self.main.sink.view().proofs, |(proofs, _)| proofs).closing()
     }
 
     /// Includes the fork if there is one, and the caller is in this region.
@@ -198,6 +208,7 @@ impl WorkerState {
             reason: verdict.reason().to_owned(),
             withheld,
             watermark: provenance.watermark,
+            finished_to: None,
             warnings: Vec::new(),
             price_breaks: Vec::new(),
             tables: versions.map(|(table, it)| ((*table).to_owned(), it.0)).collect(),

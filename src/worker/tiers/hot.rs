@@ -306,6 +306,11 @@ impl HotTier {
         StreamView { missing: missing.into(), lost: lost.into(), ..recent }
     }
 
+    /// Returns the time of the last trade that this region has received.
+    pub fn last_trade_us(&self, source: &Source) -> Option<Micros> {
+        self.recent().last_trade_us(source)
+    }
+
     pub fn ledger(&self) -> &Arc<Ledger> {
         &self.ledger
     }

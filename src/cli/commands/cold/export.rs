@@ -22,8 +22,8 @@ use tempfile::NamedTempFile;
 pub struct Export {
     #[command(flatten)]
     sources: SourceArgs,
-    /// Export candles of this interval instead of trades: 1m, 5m, 15m, 30m, 1h, 4h, 12h, 1d or 1w
-    #[arg(long)]
+    /// Export candles of this interval instead of trades, such as 1m, 15m, 2h or 1d
+    #[arg(long, value_parser = Interval::parse_any)]
     interval: Option<Interval>,
     /// Start: a time, a date, or a span such as 7d [default: the beginning]
     #[arg(long, value_name = "TIME", value_parser = parse_time_or_age)]

@@ -31,9 +31,12 @@ pub struct Get {
     /// Venue [default: kraken, or the scope's venues if it has no such data]
     #[arg(long)]
     venue: Option<String>,
-    /// Candle interval: 1m, 5m, 15m, 30m, 1h, 4h, 12h, 1d or 1w; includes fetched and imported history
-    #[arg(long, conflicts_with = "min_position")]
+    /// Candle interval, such as 1m, 15m, 2h or 1d; includes fetched and imported history
+    #[arg(long, conflicts_with = "min_position", value_parser = Interval::parse_any)]
     interval: Option<Interval>,
+    /// Leave out the candles whose interval has not ended
+    #[arg(long, conflicts_with = "min_position")]
+    closed: bool,
     /// Group of the symbol's scope
     #[arg(long, default_value = "global", value_parser = cryptorun_view::args::parse_warm_group)]
     group: String,
@@ -60,17 +63,19 @@ pub async fn run(args: Get, context: &mut Context) -> CommandResult {
     let (worker, group) = args.copy.connect(Tier::Warm, &args.group, context).await?;
     let times = time_params([("since", args.since), ("until", args.until)]);
     let limit = args.limit.unwrap_or(DEFAULT_LIMIT);
-    let ([symbol], None) = (&args.symbol[..], args.interval) else {
+    let ([symbol], None, false) = (&args.symbol[..], args.interval, args.closed) else {
         if args.min_position.is_some() {
             return Err(Failure::usage("--min-position needs a single symbol"));
         }
         let is_unlimited = args.limit.is_none() && args.since.is_some();
         let limit = if is_unlimited { String::new() } else { format!("&limit={limit}") };
         let interval = args.interval.unwrap_or(Interval::Minute).as_str();
+        let closed = if args.closed { "&closed=true" } else { "" };
         let read = async |venues: Vec<String>| {
             let sources = SourceArgs { symbols: args.symbol.clone(), venues }.query();
-            let path =
-                format!("/v1/data/candles?{group}{sources}&interval={interval}{times}{limit}");
+            let path = format!(
+                "/v1/data/candles?{group}{sources}&interval={interval}{times}{limit}{closed}"
+            );
             super::fetch_rows(&worker, &path, "use: cryptorun cold export --interval").await
         };
         let venue = args.venue.clone().unwrap_or("kraken".to_owned());

@@ -51,7 +51,7 @@ pub struct Scan {
     /// Also show the rows that are not current, below the ranked ones; JSON and CSV always have them
     #[arg(long)]
     all: bool,
-    /// Factor to rank by: 1h, 4h, 12h, 24h, 7d, price, rsi, atr, vwap, rvol, turnover, spread, depth, depth_1, depth_0_5, last_trade, or a numeric field of -o json
+    /// Factor to rank by: 5m, 15m, 1h, 4h, 12h, 24h, 7d, price, rsi, atr, vwap, rvol, rvol_15m, rvol_1h, turnover, spread, depth, depth_1, depth_0_5, last_trade, or a numeric field of -o json
     #[arg(long, value_name = "FACTOR", default_value = "24h", value_parser = columns::parse_sort)]
     sort: String,
     /// Highest first, lowest first, or largest absolute value first [default: asc for a spread, otherwise desc]
@@ -72,8 +72,8 @@ pub struct Scan {
     /// End of the series [default: now]
     #[arg(long, value_name = "TIME", value_parser = parse_time_or_age, requires = "since")]
     until: Option<WallTime>,
-    /// Step of the series: 1m, 5m, 15m, 30m, 1h, 4h, 12h, 1d or 1w [default: 1h]
-    #[arg(long, value_name = "INTERVAL", requires = "since")]
+    /// Step of the series, such as 1m, 15m, 2h or 1d [default: 1h]
+    #[arg(long, value_name = "INTERVAL", requires = "since", value_parser = Interval::parse_any)]
     every: Option<Interval>,
     /// Scope group, such as global in warm/global
     #[arg(long, default_value = "global", value_parser = cryptorun_view::args::parse_warm_group)]

@@ -2,13 +2,14 @@
 
 mod filter;
 mod latest;
+pub(super) mod scans;
 
 pub(in crate::api) use latest::FactorTasks;
 
 use super::response::{export_options, respond_at_once};
 use super::{ApiCall, ApiResult, Params, ReadableScopes, WorkerApi, parameters, problem, warnings};
-use crate::query::factors::TRADING;
 use crate::query::factors::past::PastFactors;
+use crate::query::factors::{Factors, TRADING};
 use crate::query::limit::{RowLimit, estimate_rows};
 use crate::tiers::cold::LIQUIDITY;
 use axum::http::HeaderMap;
@@ -128,11 +129,27 @@ impl WorkerApi {
                 snapshot.history.as_ref(),
             )?;
         }
+        let (origin, rows) = self.latest_rows(&scopes, &selection, &filter, snapshot);
+        respond_with_rows(options, origin, &rows)
+    }
+
+    fn latest_rows(
+        &self,
+        scopes: &ReadableScopes,
+        selection: &Selection,
+        filter: &RowFilter,
+        snapshot: &latest::FactorSnapshot,
+    ) -> (DataOrigin, Vec<FactorRow>) {
         let now = self.session.reader_time();
         let selected =
             || snapshot.rows.iter().filter(|it| selection.has_source(&it.row.venue, &it.symbol));
-        let rows = filter.apply(selected().map(|it| it.row_at(now)), now);
-        let mut summary = snapshot.quality_summary(&selection);
+        let with_last_trade = |it: &Factors| {
+            let (row, live) = (it.row_at(now), it.live.as_ref().filter(|_| it.is_recorded()));
+            let received = live.and_then(|it| self.hot.last_trade_us(it)).map(Micros::wall);
+            FactorRow { last_trade: row.last_trade.max(received), ..row }
+        };
+        let rows = filter.apply(selected().map(with_last_trade), now);
+        let mut summary = snapshot.quality_summary(selection);
         let oldest = selected().filter(|it| it.is_trading()).map(|it| it.proven_to).min();
         // Without a current row, the others lead the response, so its age must cover them.
         let leading = if rows.iter().any(FactorRow::is_current) { &[] } else { &rows[..] };
@@ -141,9 +158,10 @@ impl WorkerApi {
         let origin = DataOrigin {
             position: snapshot.origin.position,
             tables: snapshot.origin.tables.clone(),
-            ..self.data_origin(&scopes, None, summary)
+            finished_to: snapshot.origin.finished_to,
+            ..self.data_origin(scopes, None, summary)
         };
-        respond_with_rows(options, origin, &rows)
+        (origin, rows)
     }
 
     async fn serve_past_factors(
@@ -164,11 +182,14 @@ impl WorkerApi {
             return Err(problem(400, "too_many_rows", text));
         }
         self.worker.budget.admit(rows * CANDLES_PER_ROW).await?;
-        let summary =
-            reader.quality_summary(every.unwrap_or(Interval::Day).max(Interval::Hour), &selection);
+        let summary = reader.quality_summary(
+            every.map_or(Interval::Day, Interval::base).max(Interval::Hour),
+            &selection,
+        );
         let survivors = warnings::before_universe(&self.hot, &scopes, &reader, &selection);
-        let short = every
-            .and_then(|it| warnings::before_history(&reader, it.max(Interval::Hour), &selection));
+        let short = every.and_then(|it| {
+            warnings::before_history(&reader, it.base().max(Interval::Hour), &selection)
+        });
         let mut origin = DataOrigin {
             position: reader.position,
             warnings: survivors.into_iter().chain(short).collect(),
@@ -216,19 +237,22 @@ impl WorkerApi {
     }
 }
 
-/// Builds a response whose quality is that of its worst row. Pairs that are neither ranked nor trading count only if
-/// there are no others.
 fn respond_with_rows(
     options: ExportOptions,
     origin: DataOrigin,
     rows: &[FactorRow],
 ) -> ApiResult<Response> {
+    respond_at_once(options, &with_worst_quality(origin, rows), rows)
+}
+
+/// Gives a response the quality of its worst row. Pairs that are neither ranked nor trading count only if there are no
+/// others.
+fn with_worst_quality(origin: DataOrigin, rows: &[FactorRow]) -> DataOrigin {
     let worst = rows.iter().max_by_key(|it| (it.is_current() || it.status == TRADING, it.quality));
     let unproven = worst.filter(|it| it.quality > Some(Quality::Proven));
-    let origin = DataOrigin {
+    DataOrigin {
         quality: worst.map_or(Some(Quality::Unknown), |it| it.quality),
         reason: unproven.map(|it| it.reason.clone()).unwrap_or_default(),
         ..origin
-    };
-    respond_at_once(options, &origin, rows)
+    }
 }

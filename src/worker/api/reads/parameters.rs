@@ -26,6 +26,9 @@ pub struct RowsQuery {
     pub since: Option<String>,
     until: Option<String>,
     pub limit: Option<u64>,
+    /// Whether to leave out the candles whose interval has not ended.
+    #[serde(default)]
+    pub closed: bool,
     pub at: Option<String>,
     #[serde(default)]
     pub format: ExportFormat,
@@ -81,7 +84,7 @@ pub(super) fn split_list(text: Option<&str>) -> impl Iterator<Item = &str> {
 }
 
 pub(super) fn interval(text: Option<&str>) -> ApiResult<Interval> {
-    text.map_or(Ok(Interval::Minute), str::parse)
+    text.map_or(Ok(Interval::Minute), Interval::parse_any)
         .map_err(|reason| problem(400, "unknown_interval", reason))
 }
 

@@ -85,13 +85,27 @@ pub(in crate::api) fn encode_rows<R: ExportRow>(
     header: &str,
     rows: &[R],
 ) -> Result<Response, QueryError> {
-    let encode = || {
-        let mut encoder = Encoder::new::<R>(options, header)?;
-        let mut bytes = encoder.encode(&to_batch(rows)?)?;
-        bytes.extend(encoder.finish()?);
-        Ok::<_, FileError>(bytes)
-    };
-    Ok(with_encoding(options, encode()?.into()))
+    Ok(with_encoding(options, encode(options, header, rows)?.into()))
+}
+
+/// Returns the body of [`respond_at_once`].
+pub(super) fn encode_at_once<R: ExportRow>(
+    options: ExportOptions,
+    origin: &DataOrigin,
+    rows: &[R],
+) -> Result<Vec<u8>, FileError> {
+    encode(options, &header_of(origin), rows)
+}
+
+fn encode<R: ExportRow>(
+    options: ExportOptions,
+    header: &str,
+    rows: &[R],
+) -> Result<Vec<u8>, FileError> {
+    let mut encoder = Encoder::new::<R>(options, header)?;
+    let mut bytes = encoder.encode(&to_batch(rows)?)?;
+    bytes.extend(encoder.finish()?);
+    Ok(bytes)
 }
 
 /// Builds a response whose headers name the format and the compression of `body`.

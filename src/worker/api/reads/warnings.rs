@@ -76,6 +76,7 @@ pub(super) fn before_history(
     (selection.times.start > Micros::ZERO && missing_us > MISSING_INTERVALS_MAX * interval.micros())
         .then(|| {
             let [first, since] = [first_us, selection.times.start].map(|it| it.wall());
+            let interval = interval.base();
             format!(
                 "the stored {interval} candles begin at {first}; for earlier ones, run: \
              cryptorun cold fetch --since {since} --interval {interval}"

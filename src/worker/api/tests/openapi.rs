@@ -7,7 +7,6 @@ use crate::api::{OPENAPI, routes};
 use cryptorun_archive::break_decisions::BreakDecision;
 use cryptorun_archive::breaks::PriceBreak;
 use cryptorun_archive::fetch::{FetchRequest, FetchStatus};
-use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::{
     DataCandles, DataFactors, DataTrades, ImportProgress, ImportStatus,
 };
@@ -58,7 +57,7 @@ const OBJECTS: Content = |_| json!({ "application/json": { "schema": { "type": "
 /// Each route's method, path, parameters (`!` marks a required one), response content and summary.
 #[rustfmt::skip]
 const ROUTES: &[(&str, &str, &str, Content, &str)] = &[
-    ("get", "/v1/data/candles", "symbols venues interval since until limit at format numbers group", export_content::<DataCandles>,
+    ("get", "/v1/data/candles", "symbols venues interval since until limit closed at format numbers group", export_content::<DataCandles>,
         "Candles of many symbols, from any tier; `limit` counts rows per symbol; without it and `since`, the last 200 intervals"),
     ("get", "/v1/data/factors", "symbols venues sort order limit min_turnover status traded_within max_spread_bps min_depth as_of since until every format numbers group",
         export_content::<DataFactors>, "The latest factors, or those of past times; filters, `sort` and `limit` apply to each time"),
@@ -66,8 +65,8 @@ const ROUTES: &[(&str, &str, &str, Content, &str)] = &[
         "Trades by time; without `since`, the last hour"),
     ("get", "/v1/data/breaks", "symbols venues since group", json_array_content::<PriceBreak>,
         "Price breaks and the decisions about them; without `since`, those of the last 40 days"),
-    ("get", "/v1/data/stream", "symbols venues interval events after group", EVENTS,
-        "Events `trade`, `candle` and `reset` of many symbols; resumes with `Last-Event-ID` or `after`"),
+    ("get", "/v1/data/stream", "symbols venues interval events since format after group", EVENTS,
+        "Events `trade`, `candle`, `scan` and `reset` of many symbols; `format` is that of a scan; resumes with `Last-Event-ID` or `after`"),
     ("get", "/v1/data/coverage", "format", |all| with_other_formats(json_array_content::<SourceCoverage>(all)), "Which trades each scope has"),
     ("get", "/v1/data/checks", "", json_array_content::<ScopeChecks>, "The latest validation results"),
     ("get", "/v1/data/conflicts", "", json_array_content::<TradeConflict>, "Trade ids that came with two payloads"),
@@ -129,11 +128,11 @@ fn parameter(spec: &str) -> Value {
         "venues" => (text("kraken"), "comma-separated; default: all"),
         "symbol" => (text("BTC/USD"), "a pair"),
         "venue" => (text("kraken"), "default: the first venue at which the symbol is recorded"),
-        "interval" => (choice(&Interval::ALL.map(Interval::as_str)), "default: `1m`"),
-        "every" => (
-            choice(&Interval::ALL.map(Interval::as_str)),
-            "the time between two rows of a symbol; default: `1h`",
-        ),
+        "interval" => {
+            (text("2h"), "a whole number of `m`, `h`, `d` or `w`, up to 30 days; default: `1m`")
+        }
+        "every" => (text("4h"), "the interval between two rows of a symbol; default: `1h`"),
+        "closed" => (flag, "leave out the candles whose interval has not ended"),
         "as_of" => (text("1h"), TIME),
         "min_turnover" => (text("250k"), "the least `turnover_24h`"),
         "min_depth" => (text("10k"), "the least depth within 2 % on each side"),
@@ -162,7 +161,9 @@ fn parameter(spec: &str) -> Value {
         }
         "sort" => (text("return_24h"), "a numeric column; rows without a value come last"),
         "order" => (choice(&["desc", "asc", "abs"]), "default: `desc`"),
-        "events" => (choice(&["trades", "candles", "trades,candles"]), "default: both"),
+        "events" => {
+            (text("scans"), "comma-separated: `trades`, `candles`, `scans`; default: the first two")
+        }
         "group" => (text("global"), "the scope's group; default: `global`"),
         "scope" => (text("warm/global"), "a scope; default: the warm scope of `group`"),
         "cold_scope" => (text("cold/global"), "a cold scope"),

@@ -55,7 +55,7 @@ impl<'a> BreakFinder<'a> {
     /// and `latest` is its last shorter one.
     pub fn last_breaks(
         &mut self,
-        source: SourceView<'_>,
+        (source, name): (SourceView<'_>, &str),
         closed: &[IntervalCandle],
         latest: Option<&IntervalCandle>,
         as_of_us: Micros,
@@ -69,7 +69,7 @@ impl<'a> BreakFinder<'a> {
             let in_hour = self.find_in_minutes(source, closed.last(), hour_us)?;
             found.extend(in_hour.into_iter().filter(|it| it.times_us.end <= as_of_us));
         }
-        let decisions = decisions_of(self.reader, &source.name());
+        let decisions = decisions_of(self.reader, name);
         let is_undecided =
             |it: &&FoundBreak| !decisions.iter().any(|(of, _)| of.is_about(it.times_us.start));
         let confirmed = decisions.iter().filter(|(it, _)| it.verdict == BreakVerdict::Confirmed);
@@ -210,6 +210,11 @@ impl<'a> BreakFinder<'a> {
             },
         })
     }
+}
+
+/// Returns whether any part of these candles can have a break.
+pub(super) fn has_suspicious(candles: &[IntervalCandle]) -> bool {
+    suspicious(candles).next().is_some()
 }
 
 /// Returns the candles with a large step before or within them, each after its index and the candle before it.

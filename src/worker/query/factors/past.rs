@@ -1,7 +1,8 @@
 //! Computes factors for past times, with the same function as the latest ones, and marks the rows whose inputs changed
 //! after their time.
 
-use super::inputs::{self, FactorRequest, WINDOW_US};
+use super::fine::resolution;
+use super::inputs::{self, SourceRequest, WINDOW_US};
 use super::known_at::ClosingTimes;
 use super::{Factors, IMPORTED, Memberships, TRADING, add_liquidity};
 use crate::ingest::model::Source;
@@ -14,16 +15,20 @@ use crate::tiers::warm::store::late_changes::{LateChange, RecordTimes};
 use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::FactorRow;
+use cryptorun_archive::series::IntervalCandle;
 use cryptorun_archive::tables::candles::CandleOrigin;
 use cryptorun_core::types::market_time::Micros;
-use cryptorun_core::types::quality::{Quality, UnprovenReason};
+use cryptorun_core::types::quality::{DataVerdict, Quality, UnprovenReason};
 use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// The most rows, and roughly the most one-minute candles, that one chunk holds in memory.
 const CHUNK_ROWS: u64 = 20_000;
 const CHUNK_MINUTES: u64 = 200_000;
+/// About how many hourly candles are read at once. Reading fewer would decode the same files again.
+const HOURS_PER_READ: u64 = 100_000;
 /// The longest time between a chunk's first and last row, which bounds its hourly candles.
 const CHUNK_SPAN_US: Micros = Micros::days(7);
 
@@ -42,6 +47,15 @@ pub struct PastFactors {
     tolerance_us: Micros,
     revisions: Revisions,
     closing_times: ClosingTimes,
+    hours: SlidingHours,
+}
+
+/// The hourly candles of each source around the current chunk, so that every hour is read once.
+#[derive(Default)]
+struct SlidingHours {
+    times: Range<Micros>,
+    /// In the order of venue and symbol.
+    by_source: Vec<Vec<IntervalCandle>>,
 }
 
 /// When the selected sources' stored data changed after its own time.
@@ -79,6 +93,7 @@ impl PastFactors {
             tolerance_us,
             revisions,
             closing_times: ClosingTimes::default(),
+            hours: SlidingHours::default(),
         })
     }
 
@@ -88,42 +103,65 @@ impl PastFactors {
         let Some((first, last)) = times.first().zip(times.last()) else { return Ok(None) };
         let mut sources: Vec<_> = self.reader.sources(&self.selection).collect();
         sources.sort_by_key(|it| (it.venue, it.symbol));
-        let (mut requests, mut indexes) = (Vec::new(), Vec::new());
-        for (index, at_us) in times.iter().enumerate() {
-            for &source in &sources {
-                let as_of_us = self.as_of(source, *at_us);
-                if as_of_us + self.tolerance_us > *at_us {
-                    requests.push(FactorRequest { source, as_of_us });
-                    indexes.push(index);
+        // For each source, the `as_of` of its rows and the indexes of their times.
+        let rows_of = |source: &SourceView<'_>| -> (Vec<Micros>, Vec<usize>) {
+            let all = times.iter().map(|at_us| self.as_of(*source, *at_us)).zip(0..);
+            all.filter(|(as_of_us, index)| *as_of_us + self.tolerance_us > times[*index]).unzip()
+        };
+        let (as_ofs, indexes): (Vec<_>, Vec<_>) = sources.iter().map(rows_of).unzip();
+        let first_us = as_ofs.iter().flatten().copied().fold(*first, Micros::min);
+        self.hours.slide(
+            &self.reader,
+            &self.selection,
+            &sources,
+            inputs::window_of(first_us, *last),
+        )?;
+        let requests = sources.iter().zip(as_ofs).zip(&self.hours.by_source).map(
+            |((source, times_us), all)| {
+                let start = window_start(times_us.first().copied().unwrap_or(Micros::MAX));
+                SourceRequest {
+                    source: *source,
+                    times_us,
+                    hours: &all[all.partition_point(|it| it.candle.open_us < start)..],
                 }
-            }
-        }
-        let sampled = self.selection.during(
-            requests.iter().map(|it| it.as_of_us).fold(*first, Micros::min)..last + Micros(1),
+            },
         );
+        let members = Memberships::new(&self.members);
+        let computed = inputs::compute(&self.reader, &members, &Vec::from_iter(requests))?;
+
+        let sampled = self.selection.during(first_us..last + Micros(1));
         let stored = self.reader.history.as_ref().map(|it| it.liquidity(&sampled)).transpose()?;
         let stored: BTreeMap<_, _> =
             stored.iter().flatten().map(|(name, it)| ((name.as_str(), it.at_us), it)).collect();
-        let members = Memberships::new(&self.members);
-        let mut chunk: Vec<_> = times.iter().map(|it| (it.wall(), Vec::new())).collect();
-        let rows = inputs::compute(&self.reader, &members, &requests)?;
-        for ((FactorRequest { source, as_of_us }, index), row) in
-            requests.into_iter().zip(indexes).zip(rows)
-        {
-            let (time, rows) = &mut chunk[index];
-            let Some(mut row) = row.filter(is_recorded) else { continue };
-            let (name, standing) = (source.name(), members.standing_at(source, *time, as_of_us));
-            let recent = source.live.and_then(|it| self.hot.liquidity.at(&it.source, as_of_us));
-            if let Some(sample) =
-                recent.as_ref().or(stored.get(&(name.as_str(), as_of_us)).copied())
-            {
-                add_liquidity(&mut row, sample);
+        let names: Vec<String> = sources.iter().map(SourceView::name).collect();
+        let mut pending: Vec<_> = indexes
+            .into_iter()
+            .zip(computed)
+            .map(|(at, rows)| at.into_iter().zip(rows).peekable())
+            .collect();
+        let mut chunk = Vec::with_capacity(times.len());
+        for (index, time) in times.iter().map(|it| it.wall()).enumerate() {
+            let mut rows = Vec::with_capacity(sources.len());
+            for ((&source, name), own) in sources.iter().zip(&names).zip(&mut pending) {
+                let row = own.next_if(|it| it.0 == index).and_then(|it| it.1);
+                let Some((mut row, _)) = row.filter(|(_, price)| is_recorded(*price)) else {
+                    continue;
+                };
+                let (as_of, as_of_us) = (row.as_of, row.as_of.micros());
+                let standing = members.standing_at(source, time, as_of_us);
+                let recent = source.live.and_then(|it| self.hot.liquidity.at(&it.source, as_of_us));
+                if let Some(sample) =
+                    recent.as_ref().or(stored.get(&(name.as_str(), as_of_us)).copied())
+                {
+                    add_liquidity(&mut row, sample);
+                }
+                row.revised = self.revisions.affect(&self.reader, source, name, &row);
+                row.known_at = self.closing_times.of(&self.reader, source, as_of_us)?;
+                // Imported history has no feed that could have been late.
+                let is_traded = [TRADING, IMPORTED].contains(&standing.status);
+                rows.push(Factors::new(row, source, standing, is_traded, as_of).into_row_at(time));
             }
-            row.revised = self.revisions.affect(&self.reader, source, &name, &row);
-            row.known_at = self.closing_times.of(&self.reader, source, as_of_us)?;
-            // Imported history has no feed that could have been late.
-            let (as_of, is_traded) = (row.as_of, [TRADING, IMPORTED].contains(&standing.status));
-            rows.push(Factors::new(row, source, standing, is_traded, as_of).row_at(*time));
+            chunk.push((time, rows));
         }
         Ok(Some(chunk))
     }
@@ -131,7 +169,10 @@ impl PastFactors {
     fn next_times(&mut self) -> Vec<Micros> {
         let sources = self.reader.sources(&self.selection).count().max(1) as u64;
         // Each time needs the minutes of up to an hour. Unless it is a full hour, each of its returns does too.
-        let minutes = if self.every < Interval::Hour { 6 * self.every.minutes() } else { 60 };
+        let minutes = match self.every.base() < Interval::Hour {
+            true => 7 * self.every.minutes().min(60),
+            false => 60,
+        };
         let count = (CHUNK_ROWS / sources)
             .min(CHUNK_MINUTES / sources / minutes)
             .min(CHUNK_SPAN_US / self.every.micros());
@@ -155,7 +196,42 @@ impl PastFactors {
                 .last_time_with_known_data(at_us.min(source.closed_to_us.max(covered_to_us))),
             false => at_us,
         };
-        inputs::resolution(&self.reader, source, at_us).floor(at_us)
+        resolution(&self.reader, source, at_us).floor(at_us)
+    }
+}
+
+impl SlidingHours {
+    /// Makes the candles cover `wanted`. The selection's times are those of the rows that remain.
+    fn slide(
+        &mut self,
+        reader: &CandleReader,
+        selection: &Selection,
+        sources: &[SourceView<'_>],
+        wanted: Range<Micros>,
+    ) -> Result<(), QueryError> {
+        if !(self.times.start..=self.times.end).contains(&wanted.start) || self.by_source.is_empty()
+        {
+            *self = Self {
+                times: wanted.start..wanted.start,
+                by_source: vec![Vec::new(); sources.len()],
+            };
+        }
+        if self.times.end >= wanted.end {
+            return Ok(());
+        }
+        let ahead_us = self.times.end + HOURS_PER_READ / sources.len().max(1) as u64 * Micros::HOUR;
+        let end = ahead_us.min(Interval::Hour.floor(selection.times.end)).max(wanted.end);
+        let mut read =
+            reader.read(Interval::Hour, &selection.during(self.times.end..end))?.into_iter();
+        for (source, own) in sources.iter().zip(&mut self.by_source) {
+            own.drain(..own.partition_point(|it| it.candle.open_us < wanted.start));
+            let key = (source.venue, source.symbol, Micros::ZERO);
+            let others = read.as_slice().partition_point(|it| it.candle.sort_key() < key);
+            let count = source.rows_in(read.as_slice(), |it| &it.candle).len();
+            own.extend(read.by_ref().take(others + count).skip(others));
+        }
+        self.times = wanted.start..end;
+        Ok(())
     }
 }
 
@@ -211,8 +287,7 @@ fn window_start(as_of_us: Micros) -> Micros {
     Interval::Hour.floor(as_of_us).saturating_sub(WINDOW_US)
 }
 
-/// Returns whether the row's time lies within the source's data, rather than before, between or after its parts.
-fn is_recorded(row: &FactorRow) -> bool {
-    let absent = [UnprovenReason::NotRecorded, UnprovenReason::Expired].map(UnprovenReason::as_str);
-    !row.doubts().any(|(reason, factors)| absent.contains(&reason) && factors.contains(&"price"))
+/// Returns whether a price with this verdict lies within the source's data, rather than before, between or after its parts.
+fn is_recorded(price: DataVerdict) -> bool {
+    !matches!(price.doubt(), Some(UnprovenReason::NotRecorded | UnprovenReason::Expired))
 }

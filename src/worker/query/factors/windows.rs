@@ -5,7 +5,7 @@
 //!
 //! Invariant: a window has the candles that [`CandleReader::read`] would return for its `current` hours.
 
-use super::inputs::{FactorRequest, WINDOW_US};
+use super::inputs;
 use crate::ingest::ids::MinuteSet;
 use crate::ingest::model::Source;
 use crate::ingest::range_set::RangeSet;
@@ -26,6 +26,12 @@ use std::ops::Range;
 
 /// One read covers at most a day, which bounds its memory. The tables' files end with days too.
 const HOURS_PER_READ: u64 = 24;
+
+#[derive(Clone, Copy)]
+pub struct FactorRequest<'a> {
+    pub source: SourceView<'a>,
+    pub as_of_us: Micros,
+}
 
 #[derive(Default)]
 pub struct HourlyWindows {
@@ -236,8 +242,7 @@ impl KeptCandle {
 }
 
 fn window_times(request: &FactorRequest<'_>) -> Range<Micros> {
-    let end = Interval::Hour.floor(request.as_of_us);
-    end.saturating_sub(WINDOW_US)..end
+    inputs::window_of(request.as_of_us, request.as_of_us)
 }
 
 /// Returns the hours that `times` touch.

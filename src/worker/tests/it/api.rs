@@ -13,6 +13,7 @@ mod origins;
 pub(crate) mod quality;
 mod retention;
 mod second_day;
+mod stream;
 
 use axum::http::Method;
 use cryptorun_archive::import::batch::Group;

@@ -50,6 +50,16 @@ impl HotTier {
         Ok(to_liquidity(&measured, WallTime(at_ms).micros()))
     }
 
+    /// Returns a source's sample of the full minute `at_us`. A minute can close just before this host's clock reaches
+    /// its end, and then gets the current liquidity.
+    pub fn liquidity_at(&self, source: &Source, at_us: Micros) -> Option<Liquidity> {
+        self.liquidity.at(source, at_us).or_else(|| {
+            let current = || self.current_liquidity(source).ok();
+            let apart_us = self.config.session.cluster_time().micros().abs_diff(at_us);
+            (apart_us <= MEASUREMENT_AGE_MAX.into()).then(current)?
+        })
+    }
+
     /// Samples the liquidity of every source at each full minute, until stopped.
     pub(super) async fn sample_liquidity(self: Arc<Self>, stop: CancellationToken) {
         let sample = |source: &Source| {

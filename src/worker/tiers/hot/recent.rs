@@ -39,6 +39,7 @@ struct SourceIndex {
     /// The offset of each buffered trade, by id.
     offsets: BTreeMap<TradeId, u64>,
     watermark_us: Micros,
+    last_trade_us: Option<Micros>,
 }
 
 impl RecentTrades {
@@ -48,7 +49,15 @@ impl RecentTrades {
         let stream = |(source, resume): (Source, ResumePoint)| {
             let mut ids = IdSet::span(TradeId::ZERO, resume.last.id);
             resume.missing.iter().for_each(|missing| ids.remove_range(missing.ids));
-            (source, SourceIndex { evicted: ids.clone(), ids, ..SourceIndex::default() })
+            (
+                source,
+                SourceIndex {
+                    evicted: ids.clone(),
+                    ids,
+                    last_trade_us: Some(resume.last.at_us),
+                    ..SourceIndex::default()
+                },
+            )
         };
         Self { streams: resume.into_iter().map(stream).collect(), ..Self::default() }
     }
@@ -58,6 +67,9 @@ impl RecentTrades {
         match event {
             FeedEvent::Trade(trade, via) => {
                 let stream = self.streams.entry(trade.source.clone()).or_default();
+                if Some(trade.id) >= stream.ids.last() {
+                    stream.last_trade_us = Some(trade.at_us);
+                }
                 let known = stream.offsets.get(&trade.id).and_then(|at| at.checked_sub(self.first));
                 match known.and_then(|at| self.trades.get_mut(usize::try_from(at).ok()?)) {
                     Some(received) => received.trade.clone_from(trade),
@@ -153,6 +165,10 @@ impl RecentTrades {
         let mut evicted = self.streams.get(source)?.evicted.clone();
         evicted.remove_range(IdRange { first: TradeId::ZERO, last: after });
         (!evicted.is_empty()).then_some(evicted)
+    }
+
+    pub fn last_trade_us(&self, source: &Source) -> Option<Micros> {
+        self.streams.get(source)?.last_trade_us
     }
 
     pub fn watermark_us(&self, source: &Source) -> Micros {

@@ -40,7 +40,7 @@ impl ExternalCover {
 
     /// Returns the minutes that candles of `interval` or shorter ones cover, from one origin or from any.
     pub fn minutes(&self, origin: Option<CandleOrigin>, interval: Interval) -> Option<&MinuteSet> {
-        self.cumulative.get(&(origin, interval))
+        self.cumulative.get(&(origin, interval.base()))
     }
 
     /// Returns the minutes that candles of just this origin and interval cover.
@@ -71,12 +71,10 @@ impl ExternalCover {
 
     /// Returns the shortest interval whose last candle boundary up to `at_us` ends a covered span or lies in one.
     pub fn finest_before(&self, at_us: Micros) -> Option<Interval> {
-        Interval::ALL.into_iter().find(|interval| {
-            let end_us = interval.floor(at_us);
-            let is_covered = |it: &MinuteSet| it.contains((end_us.minute()).saturating_sub(1));
-            let mut exact = self.exact.iter().filter(|((_, it), _)| it == interval);
-            exact.any(|(_, minutes)| is_covered(minutes))
-        })
+        let is_covered = |((_, interval), minutes): &(&(CandleOrigin, Interval), &MinuteSet)| {
+            minutes.contains(interval.floor(at_us).minute().saturating_sub(1))
+        };
+        self.exact.iter().filter(is_covered).map(|((_, interval), _)| *interval).min()
     }
 
     /// Returns the times from the first covered minute to the last.

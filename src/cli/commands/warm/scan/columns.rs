@@ -31,8 +31,10 @@ const fn column(
     Column { name, field, priority, text }
 }
 
-pub static COLUMNS: [Column; 17] = [
+pub static COLUMNS: [Column; 21] = [
     column("price", "price", 13, |it| Some(format_price(it.price))),
+    column("5m", "return_5m", 0, |it| it.return_5m.map(format_change)),
+    column("15m", "return_15m", 0, |it| it.return_15m.map(format_change)),
     column("1h", "return_1h", 10, |it| it.return_1h.map(format_change)),
     column("4h", "return_4h", 5, |it| it.return_4h.map(format_change)),
     column("12h", "return_12h", 3, |it| it.return_12h.map(format_change)),
@@ -41,7 +43,9 @@ pub static COLUMNS: [Column; 17] = [
     column("rsi", "rsi", 6, |it| it.rsi.map(|rsi| format!("{rsi:.0}"))),
     column("atr", "atr", 2, |it| it.atr.map(format_price)),
     column("vwap", "vwap", 1, |it| it.vwap.map(format_price)),
-    column("rvol", "relative_volume", 4, |it| it.relative_volume.map(|it| format!("{it:.2}"))),
+    column("rvol", "relative_volume", 4, |it| it.relative_volume.map(format_ratio)),
+    column("rvol_15m", "relative_volume_15m", 0, |it| it.relative_volume_15m.map(format_ratio)),
+    column("rvol_1h", "relative_volume_1h", 0, |it| it.relative_volume_1h.map(format_ratio)),
     column("turnover", "turnover_24h", 11, |it| it.turnover_24h.map(format_amount)),
     column("spread", "spread_mean_bps", 9, |it| it.spread_mean_bps.map(format_amount)),
     column("spread_now", "spread_bps", 0, |it| it.spread_bps.map(format_amount)),
@@ -84,6 +88,10 @@ pub fn parse_list(text: &str) -> Result<ColumnList, Failure> {
     }
     let fields = text.split(',').map(parse_sort).collect::<Result<Vec<_>, _>>()?;
     Ok(ColumnList(fields.iter().filter_map(|it| Column::of_field(it)).collect()))
+}
+
+fn format_ratio(ratio: f64) -> String {
+    format!("{ratio:.2}")
 }
 
 /// Formats the depth of the thinner side.

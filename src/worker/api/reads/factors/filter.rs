@@ -29,14 +29,16 @@ pub enum Order {
 }
 
 /// A row passes a condition only if it has the value in question.
+#[derive(Default)]
 pub struct RowFilter {
     min_turnover: Option<f64>,
     statuses: Vec<&'static str>,
+    /// The longest time since a row's `last_trade`.
     traded_within: Option<Millis>,
     max_spread_bps: Option<f64>,
     min_depth: Option<f64>,
     sort: Option<(Cell, Order)>,
-    limit: usize,
+    limit: Option<usize>,
 }
 
 impl RowFilter {
@@ -57,6 +59,8 @@ impl RowFilter {
             return Err(invalid("max_spread_bps", &"must be a number that is not negative"));
         }
         let traded_within = q.traded_within.as_deref().map(parse_duration).transpose();
+        // A past row has only the start of its last trade's minute.
+        let unknown_ms = q.as_of.as_ref().or(q.since.as_ref()).map_or(0, |_| Millis::mins(1).0);
         Ok(Self {
             min_turnover: amount("min_turnover", &q.min_turnover)?,
             statuses: parameters::split_list(q.status.as_deref())
@@ -64,11 +68,11 @@ impl RowFilter {
                 .collect::<Result<_, _>>()?,
             traded_within: traded_within
                 .map_err(|error| invalid("traded_within", &error))?
-                .map(Millis::from),
+                .map(|it| Millis(Millis::from(it).0.saturating_add(unknown_ms))),
             max_spread_bps: q.max_spread_bps,
             min_depth: amount("min_depth", &q.min_depth)?,
             sort: q.sort.as_deref().map(sort_key).transpose()?.map(|key| (key, q.order)),
-            limit: q.limit.unwrap_or(usize::MAX),
+            limit: q.limit,
         })
     }
 
@@ -91,7 +95,7 @@ impl RowFilter {
         order.sort_by(|(a, _), (b, _)| a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)));
         order
             .into_iter()
-            .take(self.limit)
+            .take(self.limit.unwrap_or(usize::MAX))
             .filter_map(|(_, index): (_, usize)| rows[index].take())
             .collect()
     }
@@ -99,8 +103,7 @@ impl RowFilter {
     fn passes(&self, row: &FactorRow, now: WallTime) -> bool {
         let at_least =
             |least: Option<f64>, value: Option<f64>| least.is_none_or(|it| value >= Some(it));
-        // The trade may have been at the end of its minute.
-        let silence = row.last_trade.map(|at| now.since(at + Millis::mins(1)));
+        let silence = row.last_trade.map(|at| now.since(at));
         at_least(self.min_turnover, row.turnover_24h)
             && at_least(self.min_depth, thinner(row.bid_depth_2, row.ask_depth_2))
             && self

@@ -2,15 +2,17 @@
 //!
 //! A worker runs one for each warm scope from its start. A caller who may not read the group's cold scope, or who gets the
 //! candles of a fork, gets another, which ends when its requests stop.
+//!
+//! Invariant: a request waits for the minutes that had closed when it arrived, so it shows none older than an event did.
 
 use super::{ReadableScopes, WorkerApi};
-use crate::ingest::model::Source;
 use crate::query::QueryError;
 use crate::query::budget::ReadSize;
 use crate::query::candles::CandleReader;
 use crate::query::factors::{Factors, LatestFactors, Memberships, add_liquidity, known_to};
 use crate::query::history::TableSnapshot;
 use crate::query::timelines::QualitySummary;
+use crate::storage::fenced_log::proofs::Closing;
 use crate::tiers::cold::last_replicated_seq;
 use cryptorun_archive::factors::WINDOW_HOURS;
 use cryptorun_archive::file::scan::Selection;
@@ -23,17 +25,18 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 /// A task is idle if nobody has requested its factors for this long.
 const IDLE_AFTER: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// After computing the factors, a task pauses for this many times as long as the computation took.
+/// After computing the factors, a task pauses for this many times as long as the computation took, or until a
+/// minute closes.
 const PAUSE_FACTOR: u32 = 4;
 const IDLE_PAUSE_FACTOR: u32 = 40;
-/// The longest wait for a computation that an idle task has postponed. It is shorter than a client's timeout.
-const POSTPONED_WAIT_MAX: Duration = Duration::from_secs(5);
+/// The longest wait for a computation. It is shorter than a client's timeout.
+const COMPUTATION_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// How long a new task waits for the tables to become readable. After that, their part of each row is `unknown`.
 const TABLES_WAIT_MAX: Duration = Duration::from_secs(3);
@@ -53,6 +56,8 @@ struct Computed {
     snapshot: Option<Result<Arc<FactorSnapshot>, Arc<QueryError>>>,
     /// Whether the inputs have changed since, and the task left the snapshot as it was because it was idle.
     is_postponed: bool,
+    /// How far the minutes had closed when the computation began.
+    closing: Closing,
 }
 
 /// Identifies a task: its scope, whether it also reads the cold tables, and whether it includes a fork.
@@ -103,14 +108,15 @@ impl WorkerApi {
             let mut tasks = lock(&self.factor_tasks.0);
             let task = tasks
                 .entry(key.clone())
-                .or_insert_with(|| self.start_factor_task(key, scopes, None));
+                .or_insert_with(|| self.start_factor_task(key, scopes.clone(), None));
             task.requested_at = Some(Instant::now());
             (task.computed.clone(), Arc::clone(&task.wake))
         };
-        if computed.borrow().is_postponed {
+        let is_current = |it: &Computed| !it.is_postponed && it.closing == scopes.closing();
+        if !is_current(&computed.borrow()) {
             wake.notify_one();
             // After the timeout, the earlier snapshot is served with its age.
-            _ = timeout(POSTPONED_WAIT_MAX, computed.wait_for(|it| !it.is_postponed)).await;
+            _ = timeout(COMPUTATION_WAIT_MAX, computed.wait_for(is_current)).await;
         }
         let computed = computed.wait_for(|it| it.snapshot.is_some()).await.ok();
         let snapshot = computed.and_then(|it| it.snapshot.clone());
@@ -167,26 +173,33 @@ impl WorkerApi {
                 _ = timeout(TABLES_WAIT_MAX, views.wait_for(|it| it.replicated_seq > 0)).await;
             }
         }
-        let mut idle_pause_until = Instant::now();
+        let (mut last_begun, mut took) = (Instant::now(), Duration::ZERO);
         loop {
-            let (before, begun) = (inputs(), Instant::now());
-            let is_due = begun >= idle_pause_until || !is_idle(&lock(&self.factor_tasks.0));
-            let is_outdated = done.as_ref() != Some(&before);
-            if is_due && is_outdated {
+            let (closing, before, now) = (scopes.closing(), inputs(), Instant::now());
+            let is_idle_now = is_idle(&lock(&self.factor_tasks.0));
+            let due = match &*computed.borrow() {
+                _ if is_idle_now => last_begun + took * IDLE_PAUSE_FACTOR,
+                it if it.is_postponed || it.closing != closing => now,
+                _ => last_begun + took * (1 + PAUSE_FACTOR),
+            };
+            let is_outdated =
+                done.as_ref() != Some(&before) || computed.borrow().closing != closing;
+            let mut next = now + POLL_INTERVAL;
+            if is_outdated && now >= due {
                 let snapshot = self.compute_factors(&scopes, Arc::clone(&latest)).await;
                 done = snapshot.is_ok().then_some(before);
                 let snapshot = Some(snapshot.map(Arc::new).map_err(Arc::new));
-                computed.send_replace(Computed { snapshot, is_postponed: false });
-                idle_pause_until = begun + begun.elapsed() * IDLE_PAUSE_FACTOR;
-                sleep(begun.elapsed() * PAUSE_FACTOR).await;
-            } else {
-                computed.send_modify(|it| it.is_postponed = is_outdated);
+                computed.send_replace(Computed { snapshot, is_postponed: false, closing });
+                (last_begun, took) = (now, now.elapsed());
+            } else if is_outdated {
+                computed.send_modify(|it| it.is_postponed = is_idle_now);
+                next = next.min(due);
             }
             tokio::select! {
                 biased;
                 changed = changes.changed() => if changed.is_err() { return },
                 () = wake.notified() => {}
-                () = sleep(POLL_INTERVAL) => {}
+                () = sleep_until(next) => {}
             }
             let mut tasks = lock(&self.factor_tasks.0);
             if ends_when_idle && is_idle(&tasks) {
@@ -204,19 +217,15 @@ impl WorkerApi {
         let (reader, history) = self.candle_reader(scopes, &Selection::everything(), None).await?;
         let origin = DataOrigin {
             position: reader.position,
+            finished_to: reader.finished_to(),
             ..self.data_origin(scopes, history.as_ref(), QualitySummary::default())
         };
         let (hot, sources) = (Arc::clone(&self.hot), scopes.main.sources.snapshot());
         let compute = move || {
             let mut rows = lock(&latest).compute(&reader, &Memberships::new(&sources))?;
-            for Factors { row, symbol, .. } in &mut rows {
-                let source =
-                    row.venue.parse().ok().map(|venue| Source { venue, symbol: symbol.clone() });
-                if let Some(sample) =
-                    source.and_then(|it| hot.liquidity.at(&it, row.as_of.micros()))
-                {
-                    add_liquidity(row, &sample);
-                }
+            for Factors { row, live, .. } in &mut rows {
+                let sample = live.as_ref().and_then(|it| hot.liquidity_at(it, row.as_of.micros()));
+                sample.iter().for_each(|it| add_liquidity(row, it));
             }
             let summary = summarize(&reader, &Selection::everything());
             Ok(FactorSnapshot { origin, reader, history, rows, summary })

@@ -4,14 +4,15 @@
 //! resumed stream may repeat the candles of one record. The candles of a fork have no record, and do not move the cursor.
 
 use super::cursor::{CursorAdvance, RecordCursor};
-use super::{Step, reset_event};
+use super::{SINCE_MAX, Step, reset_event};
 use crate::api::WorkerApi;
 use crate::ingest::model::Source;
 use crate::query::QueryError;
 use crate::query::budget::Grant;
+use crate::query::budget::ReadSize;
 use crate::query::candles::{LiveSource, is_source_selected};
 use crate::query::factors::Memberships;
-use crate::query::limit::{CandleChunks, RowLimit};
+use crate::query::limit::{CandleChoice, CandleChunks, RowLimit};
 use crate::storage::fenced_log::proofs::{Proofs, SourceProof};
 use crate::storage::fenced_log::store::{Store, StoreError};
 use crate::tiers::handle::ScopeHandle;
@@ -22,14 +23,17 @@ use axum::response::sse::Event;
 use cryptorun_archive::export::text::{TimeWriter, write_json_row};
 use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::interval::Interval;
-use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::market_time::{Micros, Minute};
 use cryptorun_core::types::position::Position;
 use cryptorun_platform::net::Peer;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
+/// About how many stored candles one step sends.
+const STORED_PER_STEP: u64 = 4_096;
 const RECORDS_BYTES_MAX: usize = 256 << 10;
 /// How long to wait for this replica to reach the record in a cursor from another region.
 const CATCH_UP_MAX: Duration = Duration::from_secs(10);
@@ -44,6 +48,8 @@ pub struct CandleWatch {
     pub selection: Selection,
     pub interval: Interval,
     pub last_sent: RecordCursor,
+    /// The start of the stored candles that are sent before those of new records.
+    pub stored_from: Option<Minute>,
     /// How far the candles of this region's fork have been sent.
     pub fork_sent: Option<Arc<Proofs>>,
     /// The memory of the events that are being sent.
@@ -67,6 +73,9 @@ impl CandleWatch {
     pub async fn step(mut self) -> Option<(Vec<Step>, Self)> {
         let handle = self.api.scope_for_rows(&self.peer, None, self.group.as_deref()).ok()?.clone();
         self.reserved = None;
+        if let Some(from) = self.stored_from {
+            return Some((self.next_stored(&handle, from).await?, self));
+        }
         let (sent, mut view) = (self.last_sent, handle.sink.watch());
         drop(timeout(CATCH_UP_MAX, view.wait_for(|view| view.end.seq >= sent.seq)).await.map(drop));
         loop {
@@ -78,7 +87,7 @@ impl CandleWatch {
                 Err(_) => {}
             }
             if let Some(due) = self.due_in_fork(&handle).filter(|it| !it.is_empty()) {
-                let events = self.read(due).await?;
+                let events = self.read_due(due).await?;
                 return Some((events.into_iter().map(|it| (Some(it), None)).collect(), self));
             }
         }
@@ -90,17 +99,30 @@ impl CandleWatch {
         let (end, changes) = &*records;
         self.last_sent = RecordCursor::of(*end);
         let events = match changes {
-            Some(changes) => self.read(changes.due_candles(&self.selection, self.interval)).await?,
+            Some(changes) => {
+                self.read_due(changes.due_candles(&self.selection, self.interval)).await?
+            }
             None => vec![reset_event()],
         };
         if self.last_sent == sent {
             sleep(STORE_RETRY).await;
         }
-        // Only the last event advances the cursor, so a client that disconnects midway misses no candle.
-        let mut steps: Vec<Step> = events.into_iter().map(|event| (Some(event), None)).collect();
-        let last = steps.pop().and_then(|(event, _)| event);
-        steps.push((last, Some(CursorAdvance::Record(self.last_sent))));
-        Some((steps, self))
+        Some((with_advance(events, CursorAdvance::Record(self.last_sent)), self))
+    }
+
+    /// Returns the events of the next stored candles.
+    async fn next_stored(&mut self, handle: &ScopeHandle, from: Minute) -> Option<Vec<Step>> {
+        let (sources, now) = (handle.sources.current(), self.api.session.reader_time());
+        let sources = sources.iter().filter(|it| is_source_selected(&self.selection, it));
+        let names: BTreeSet<String> = sources.map(ToString::to_string).collect();
+        let (interval, count) =
+            (self.interval, (STORED_PER_STEP / names.len().max(1) as u64).max(1));
+        let start = interval.floor(from.start().max((now - SINCE_MAX - SINCE_MAX).micros()));
+        let (end, rows) = (start + count * interval.micros(), count * names.len() as u64);
+        let spans = Vec::from_iter((!names.is_empty()).then_some((start..end, names)));
+        let events = self.read(spans, rows, ReadSize::Large).await?;
+        self.stored_from = (end <= now.micros()).then(|| end.minute());
+        Some(with_advance(events, CursorAdvance::Stored(self.stored_from)))
     }
 
     /// Returns the candles that have closed or become proven in the fork that this region serves to its own readers.
@@ -116,11 +138,22 @@ impl CandleWatch {
         Some(due)
     }
 
-    async fn read(&mut self, due: DueCandles) -> Option<Vec<Event>> {
-        if due.is_empty() {
+    async fn read_due(&mut self, due: DueCandles) -> Option<Vec<Event>> {
+        let (rows, length) = (due.values().map(|it| it.len() as u64).sum(), self.interval.micros());
+        let spans = due.into_iter().map(|(start, sources)| (start..start + length, sources));
+        self.read(spans.collect(), rows, ReadSize::Small).await
+    }
+
+    /// Returns the events of the closed candles that the sources have in each span, which are at most `rows`.
+    async fn read(
+        &mut self,
+        spans: Vec<(Range<Micros>, BTreeSet<String>)>,
+        rows: u64,
+        size: ReadSize,
+    ) -> Option<Vec<Event>> {
+        if spans.is_empty() {
             return Some(Vec::new());
         }
-        let rows = due.values().map(|it| it.len() as u64).sum();
         self.reserved = Some(self.api.budget.wait_for_memory(rows).await.ok()?);
         let scopes =
             self.api.readable_group_scopes(&self.peer, self.group.as_deref(), true).ok()?;
@@ -136,15 +169,16 @@ impl CandleWatch {
                 .iter()
                 .map(|it| (it.source.to_string(), proven_to(it)))
                 .collect();
-            for (start, sources) in due {
-                let span = start..start + interval.micros();
+            let choice = CandleChoice { interval, limit: RowLimit::All, is_closed_only: true };
+            for (span, sources) in spans {
                 let selection = Selection::of_sources(&sources).during(span);
-                let mut chunks =
-                    CandleChunks::new(&reader, &members, interval, &selection, RowLimit::All)?;
-                let rows = chunks.next_chunk(&reader)?.unwrap_or_default();
-                for row in
-                    rows.iter().filter(|it| it.closed && sources.contains(&it.candle.source()))
-                {
+                let (mut chunks, mut rows) =
+                    (CandleChunks::new(&reader, &members, &selection, choice)?, Vec::new());
+                while let Some(chunk) = chunks.next_chunk(&reader)? {
+                    rows.extend(chunk);
+                }
+                rows.sort_by_key(|it| it.candle.open_us);
+                for row in rows.iter().filter(|it| sources.contains(&it.candle.source())) {
                     let staleness =
                         now.since(proven.get(&row.candle.source()).copied().unwrap_or_default());
                     let mut json = Vec::new();
@@ -157,8 +191,16 @@ impl CandleWatch {
             }
             Ok::<_, QueryError>(events)
         };
-        self.api.budget.run(read).await.ok()
+        self.api.budget.for_size(size).run(read).await.ok()
     }
+}
+
+/// Lets only the last event advance the cursor, so that a client that disconnects midway misses no candle.
+fn with_advance(events: Vec<Event>, advance: CursorAdvance) -> Vec<Step> {
+    let mut steps: Vec<Step> = events.into_iter().map(|event| (Some(event), None)).collect();
+    let last = steps.pop().and_then(|(event, _)| event);
+    steps.push((last, Some(advance)));
+    steps
 }
 
 impl Changes {

@@ -1,6 +1,6 @@
-//! The event id of `/v1/data/stream`, which records the last candles and trades that the client has received.
+//! The event id of `/v1/data/stream`, which records the last candles, trades and scan that the client has received.
 
-use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::market_time::{Micros, Minute};
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::segments::LogOffset;
@@ -12,6 +12,10 @@ pub struct StreamCursor {
     /// The position in the warm log; `None` in a stream without candles.
     pub record: Option<RecordCursor>,
     pub trade: TradeStreamCursor,
+    /// The start of the stored candles that are still to be sent.
+    pub stored_from: Option<Minute>,
+    /// The end of the minute whose scan is sent next.
+    pub scan: Option<Minute>,
 }
 
 /// The last warm record whose candles were sent. Records are identical in every region.
@@ -34,6 +38,8 @@ pub struct TradeStreamCursor {
 pub enum CursorAdvance {
     Record(RecordCursor),
     Trade(TradeStreamCursor),
+    Stored(Option<Minute>),
+    Scan(Minute),
 }
 
 impl RecordCursor {
@@ -53,6 +59,8 @@ impl StreamCursor {
         match progress {
             CursorAdvance::Record(record) => self.record = Some(record),
             CursorAdvance::Trade(trade) => self.trade = trade,
+            CursorAdvance::Stored(from) => self.stored_from = from,
+            CursorAdvance::Scan(next) => self.scan = Some(next),
         }
     }
 }
@@ -61,7 +69,11 @@ impl fmt::Display for StreamCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let TradeStreamCursor { at: LogOffset { segment, offset }, at_us } = self.trade;
         write!(f, "{at_us}-{segment}-{offset}")?;
-        self.record.iter().try_for_each(|RecordCursor { seq, hash }| write!(f, "-{seq}-{hash}"))
+        self.record.iter().try_for_each(|RecordCursor { seq, hash }| write!(f, "-{seq}-{hash}"))?;
+        match [self.stored_from, self.scan].map(|it| it.unwrap_or_default().0) {
+            [0, 0] => Ok(()),
+            [stored_from, scan] => write!(f, ".{stored_from}.{scan}"),
+        }
     }
 }
 
@@ -69,6 +81,11 @@ impl FromStr for StreamCursor {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
+        let (text, minutes) = text.split_once('.').unwrap_or((text, "0.0"));
+        let (stored_from, scan) = minutes.split_once('.').ok_or(())?;
+        let minute =
+            |text: &str| text.parse::<u32>().map(|it| (it > 0).then_some(Minute(it.into())));
+        let (stored_from, scan) = (minute(stored_from).map_err(drop)?, minute(scan).map_err(drop)?);
         let numbers: Vec<u64> =
             text.splitn(6, '-').map(str::parse).collect::<Result<_, _>>().map_err(drop)?;
         let (&[at_us, segment, offset], record) = numbers.split_first_chunk().ok_or(())?;
@@ -79,6 +96,8 @@ impl FromStr for StreamCursor {
         };
         Ok(Self {
             record,
+            stored_from,
+            scan,
             trade: TradeStreamCursor { at: LogOffset { segment, offset }, at_us: Micros(at_us) },
         })
     }

@@ -15,6 +15,7 @@ use cryptorun_archive::export::text::{TimeWriter, write_json_row};
 use cryptorun_archive::file::scan::Selection;
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::types::market_time::Micros;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::net::Peer;
 use cryptorun_platform::segments::LogOffset;
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,20 +53,21 @@ impl TradeWatch {
         peer: &Peer,
         selection: &Selection,
         after: Option<TradeStreamCursor>,
+        since: Option<WallTime>,
     ) -> Result<Self, QueryError> {
         let end = api.log.end();
         let (mut tail, mut replay, mut needs_reset) = (api.log.tail(), None, false);
+        let mut from_us = since.map(WallTime::micros);
         if let Some(TradeStreamCursor { at, at_us }) = after {
             let log = api.log.clone();
             match api.budget.run(move || Ok(log.tail_after(at, at_us))).await? {
                 Some(exact) => tail = exact,
-                None => {
-                    let from_us = at_us.saturating_sub(OVERLAP_US);
-                    let (earlier, reaches) = api.log.tail_since(from_us);
-                    replay = Some((from_us, end));
-                    (tail, needs_reset) = (earlier, !reaches);
-                }
+                None => from_us = Some(at_us.saturating_sub(OVERLAP_US)),
             }
+        }
+        if let Some(from_us) = from_us {
+            let (earlier, reaches) = api.log.tail_since(from_us);
+            (tail, replay, needs_reset) = (earlier, Some((from_us, end)), !reaches);
         }
         let (api, peer, selection) = (api.clone(), peer.clone(), selection.clone());
         let (sources, sent_ids) = Default::default();

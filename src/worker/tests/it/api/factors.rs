@@ -23,7 +23,13 @@ async fn row_as_of(lab: &TestWorkers, time: WallTime) -> FactorRow {
 
 /// Returns a row without the fields that depend on when it was read.
 fn timeless(row: &FactorRow) -> FactorRow {
-    FactorRow { staleness: Millis::ZERO, time: None, known_at: None, ..row.clone() }
+    FactorRow {
+        staleness: Millis::ZERO,
+        time: None,
+        known_at: None,
+        last_trade: None,
+        ..row.clone()
+    }
 }
 
 fn assert_close(served: Option<f64>, expected: f64) {
@@ -61,7 +67,7 @@ async fn fetched_history_gives_every_factor() {
         (row.quality, row.origin, &*row.status),
         (Some(Quality::Provisional), CandleOrigin::Venue, "trading")
     );
-    assert_eq!(row.last_trade, Some((as_of - Micros::MINUTE).wall()));
+    assert_eq!(row.last_trade, market.lab.state().venue_trades.last().map(|it| it.at_us.wall()));
 
     // Every period begins with an hourly candle then, so nothing is estimated.
     let full_hour = row_as_of(&market.lab, hour.wall()).await;

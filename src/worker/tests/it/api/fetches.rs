@@ -27,7 +27,7 @@ use cryptorun_worker::testkit::fixtures::user_table;
 use cryptorun_worker::testkit::{
     EAST, EU, REGIONS, START_MS, TestWorkers, WEST, cold, source, warm,
 };
-use cryptorun_worker::tiers::cold::{EXTERNAL, TRADES};
+use cryptorun_worker::tiers::cold::EXTERNAL;
 use hyper::{Request, Response};
 use serde_json::{Value, json};
 use std::io;

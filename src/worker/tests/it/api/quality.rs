@@ -10,11 +10,9 @@ use cryptorun_core::types::trade_id::TradeId;
 use cryptorun_core::wire::{Candles as WarmCandles, CoverageState, SourceCoverage};
 use cryptorun_worker::ingest::ids::IdSet;
 use cryptorun_worker::ingest::model::Trade;
-use cryptorun_worker::testkit::{REGIONS, START_MS, WEST, source, warm};
+use cryptorun_worker::testkit::{REGIONS, START_MS, WEST, warm};
 use cryptorun_worker::tiers::cold::import::{ImportBatch, ImportJob};
 use cryptorun_worker::tiers::cold::to_table_trade;
-use cryptorun_worker::tiers::sources::SourceSet;
-use futures_util::StreamExt;
 use serde::de::DeserializeOwned;
 use std::sync::atomic::Ordering;
 
@@ -368,78 +366,6 @@ async fn factors_are_null_until_imported_candles_are_built() {
 async fn candles_since_2020(lab: &TestWorkers) -> usize {
     let path = "/v1/data/candles?interval=1d&since=2020-01-01&until=1d";
     get::<DataCandles>(lab, WEST, path).await.rows.len()
-}
-
-/// A server-sent event's kind, data and id.
-type SentEvent = (String, serde_json::Value, String);
-
-/// Reads the event stream for `seconds`.
-pub(super) async fn collect_events(
-    lab: &TestWorkers,
-    region: &str,
-    after: &str,
-    seconds: u64,
-) -> Vec<SentEvent> {
-    let (api, _folder) = api_of(lab.site(region).shared);
-    let path = format!("/v1/data/stream?interval=5m&after={after}");
-    let body = send(&api, user("ana"), Method::GET, &path).await.into_body();
-    let frames = body.into_data_stream().take_until(Box::pin(lab.run(seconds, &[BTC])));
-    let text: String =
-        frames.map(|it| String::from_utf8_lossy(&it.unwrap()).into_owned()).collect().await;
-    let event = |block: &str| {
-        let field =
-            |name| block.lines().find_map(|line| line.strip_prefix(name)).map(str::to_owned);
-        Some((field("event: ")?, serde_json::from_str(&field("data: ")?).unwrap(), field("id: ")?))
-    };
-    text.split("\n\n").filter_map(event).collect()
-}
-
-#[tokio::test(start_paused = true)]
-async fn stream_resumes_in_any_region_and_resends_revised_candles() {
-    let lab = start_workers(320, &[BTC]).await;
-    let mut events = collect_events(&lab, WEST, "", 200).await;
-    // The remaining trades of the second interval arrive late, and no client is connected when the interval closes.
-    lab.state().is_stream_silent = true;
-    lab.run(130, &[BTC]).await;
-    events.extend(collect_events(&lab, WEST, &events.last().unwrap().2.clone(), 5).await);
-    lab.state().is_stream_silent = false;
-    events.extend(collect_events(&lab, WEST, &events.last().unwrap().2.clone(), 100).await);
-    let of = |events: &[SentEvent], kind: &str, field: &str| -> Vec<u64> {
-        events.iter().filter(|it| it.0 == kind).map(|it| it.1[field].as_u64().unwrap()).collect()
-    };
-    let mut ids = of(&events, "trade", "id");
-    ids.sort_unstable();
-    let newest_id = || lab.state().venue_trades.last().unwrap().id;
-    assert!(ids.iter().copied().eq(421..=newest_id().0), "each trade once: {ids:?}");
-    let is_of_second =
-        |it: &&SentEvent| it.0 == "candle" && it.1["trades"] != 300 || it.1["complete"] == true;
-    let second: Vec<_> = events.iter().filter(is_of_second).map(|it| &it.1).collect();
-    let (first, last) = (second[0], second[second.len() - 1]);
-    assert!(first["trades"] == 220 && first["complete"] == false, "{second:?}");
-    assert!(last["trades"] == 300 && last["quality"] == "proven", "{second:?}");
-
-    lab.run(200, &[BTC]).await;
-    let moved = collect_events(&lab, EAST, &events.last().unwrap().2, 5).await;
-    let repeated = of(&moved, "trade", "id");
-    assert!((ids[ids.len() - 1]..=newest_id().0).all(|id| repeated.contains(&id)));
-    assert_eq!(of(&moved, "candle", "trades"), [300]);
-    let unknown_cursor = collect_events(&lab, EAST, "1-0-0-7-7", 2).await;
-    assert_eq!(unknown_cursor.iter().filter(|it| it.0 == "reset").count(), 1);
-}
-
-#[tokio::test(start_paused = true)]
-async fn open_stream_includes_a_pair_that_is_added() {
-    let (lab, added) = (start_workers(10, &[BTC]).await, "SOL/USD");
-    let (api, _folder) = api_of(lab.site(WEST).shared);
-    let body = send(&api, user("ana"), Method::GET, "/v1/data/stream").await.into_body();
-    let both = SourceSet::new([BTC, added].map(source).into(), Default::default(), lab.now());
-    api.handles.get(&warm()).unwrap().sources.set(both);
-    api.hot.follow_scopes();
-    let symbols = [BTC, added];
-    let frames = body.into_data_stream().take_until(Box::pin(lab.run(5, &symbols)));
-    let text: String =
-        frames.map(|it| String::from_utf8_lossy(&it.unwrap()).into_owned()).collect().await;
-    assert_eq!(symbols.map(|it| text.matches(it).count()), [5, 5], "{text}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,7 +1,8 @@
 //! Tests of the scan after a restart, a change of the universe, an absence and a partition.
 
 use super::origins::{BTC, LIVE_US, Market};
-use super::quality::{collect_events, factors, get, run_import_job, start_workers};
+use super::quality::{factors, get, run_import_job, start_workers};
+use super::stream::collect_events;
 use super::*;
 use crate::assignment::{add_back_after_a_long_absence, assign_all};
 use cryptorun_archive::interval::Interval;
