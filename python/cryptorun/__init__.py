@@ -16,6 +16,7 @@ from ._errors import (
     LeaseTimeout,
     Refused,
     StaleData,
+    StreamTimeout,
     Unavailable,
 )
 from ._events import Candle, Trade
@@ -23,6 +24,7 @@ from ._fetch import Fetch
 from ._lease import Lease, lease
 from ._market import Market, connect
 from ._result import Result
+from ._scans import Scans
 from ._stream import Stream
 
 __all__ = [
@@ -39,8 +41,10 @@ __all__ = [
     "Market",
     "Refused",
     "Result",
+    "Scans",
     "StaleData",
     "Stream",
+    "StreamTimeout",
     "Trade",
     "Unavailable",
     "connect",

@@ -18,6 +18,10 @@ class Unavailable(Error):
     """No region responded in time. The message has each one's cause."""
 
 
+class StreamTimeout(Error):
+    """A stream had no event within its `timeout`. Iterate again to go on waiting; no event is lost."""
+
+
 class Refused(Error):
     """The cluster refused the request. `name` identifies the problem, such as `unknown_symbol` or `not_allowed`."""
 

@@ -24,20 +24,24 @@ def index_by_time(frame: "pandas.DataFrame", step: timedelta | None) -> "pandas.
 def widen(
     frame: "pandas.DataFrame", columns: str | list[str], by_venue: bool, step: timedelta | None
 ) -> "pandas.DataFrame":
+    """Takes a frame whose texts are categories, which saves hashing them."""
     if not by_venue:
         require_one_venue(frame)
     if "interval" in frame:
         is_void = frame.quality.isin(["unknown", "lost"]) | frame.get("price_break", False)
-        frame = frame.assign(**{it: frame[it].mask(is_void) for it in frame if it not in KEY_COLUMNS})
+        if is_void.any():
+            frame = frame.assign(**{it: frame[it].mask(is_void) for it in frame if it not in KEY_COLUMNS})
     labels = ["venue", "symbol"] if by_venue else ["symbol"]
+    index = frame.set_index(["time", *labels]).index
+    index = index.set_levels([index.levels[1 + it].astype(str) for it in range(len(labels))], level=labels)
     # Unlike `pivot`, this keeps the type of each column.
-    wide = with_frequency(frame.set_index(["time", *labels])[columns].unstack(labels).sort_index(axis="columns"), step)
-    wide.attrs.update(frame.attrs)
-    return wide
+    return with_frequency(frame[columns].set_axis(index).unstack(labels).sort_index(axis="columns"), step)
 
 
 def require_one_venue(frame: "pandas.DataFrame") -> None:
-    for symbol, venues in frame.groupby("symbol").venue.unique().items():
+    if len(frame.venue.cat.categories) < 2:
+        return
+    for symbol, venues in frame[["symbol", "venue"]].drop_duplicates().astype(str).groupby("symbol").venue:
         if len(venues) > 1:
             raise ValueError(
                 f"{symbol} has rows of {', '.join(sorted(venues))}; read one venue with venues='{min(venues)}', "

@@ -3,10 +3,11 @@
 import http.client
 import json
 import os
+import socket
 import threading
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, cast
 from urllib.parse import urlencode
 
 from ._context import Context
@@ -17,6 +18,14 @@ Query = Mapping[str, object]
 NETWORK_ERRORS = (OSError, http.client.HTTPException)
 CONNECT_SECONDS = 3.0
 PROBLEM_BYTES_MAX = 1 << 16
+
+
+class Response(http.client.HTTPResponse):
+    """A response whose reader can change how long it waits."""
+
+    def __init__(self, sock: socket.socket, *arguments: Any, **named: Any) -> None:
+        super().__init__(sock, *arguments, **named)
+        self.socket = sock
 
 
 class Https:
@@ -39,7 +48,7 @@ class Https:
     @contextmanager
     def request(
         self, address: str, path: str, query: Query, silence_seconds: float, body: object = None
-    ) -> Iterator[http.client.HTTPResponse]:
+    ) -> Iterator[Response]:
         """Yields a successful response, and raises `Refused` for any other.
 
         A `body` is posted as JSON. The request may be sent twice, so it must be idempotent.
@@ -68,7 +77,7 @@ class Https:
 
     def _send(
         self, address: str, target: str, silence_seconds: float, body: object
-    ) -> tuple[http.client.HTTPSConnection, http.client.HTTPResponse]:
+    ) -> tuple[http.client.HTTPSConnection, Response]:
         while True:
             with self._lock:
                 idle = self._idle.get((os.getpid(), address))
@@ -80,7 +89,7 @@ class Https:
                     connection.request("GET", target)
                 else:
                     connection.request("POST", target, json.dumps(body), {"Content-Type": "application/json"})
-                return connection, connection.getresponse()
+                return connection, cast(Response, connection.getresponse())
             except BaseException as error:
                 connection.close()
                 # The server may have closed an idle connection, which says nothing about a new one.
@@ -92,6 +101,7 @@ class Https:
             self._modified, (self._tls, self._revoked) = modified, self._context.load_tls()
         host = address.removeprefix("https://").rstrip("/")
         connection = http.client.HTTPSConnection(host, context=self._tls, timeout=CONNECT_SECONDS)
+        connection.response_class = Response
         connection.connect()
         try:
             check_chain(connection.sock, self._revoked)

@@ -17,6 +17,7 @@ from ._quiet import fill_quiet
 from ._reads import Reads, every_of, times
 from ._regions import Attempt, Regions
 from ._result import Result
+from ._scans import Scans
 from ._stream import Stream
 from ._universe import read_universe
 
@@ -109,10 +110,27 @@ class Market(Reads[Result]):
         venues: Names = None,
         events: Literal["trades", "candles"] | Iterable[Literal["trades", "candles"]] = ("trades", "candles"),
         exact: bool = False,
+        since: Time | None = None,
+        timeout: Span | None = None,
     ) -> Stream:
-        """Returns the trades and closed candles from now on. Each comes once, also when a region is lost."""
-        wanted = format_names("events", events) or ""
-        return Stream(self._regions, self._sources(symbols, venues), interval, wanted, exact)
+        """Returns the trades and closed candles from now on. Each comes once, also when a region is lost.
+
+        `since` begins up to 24 hours earlier. After `timeout` without an event, the stream raises `StreamTimeout`.
+        """
+        if "scans" in list_names("events", events):
+            raise ValueError("a stream has trades and candles; scans() yields the factors of each minute")
+        options = {"interval": interval, "events": format_names("events", events), **times(since=since)}
+        return Stream(self._regions, self._sources(symbols, venues), options, exact, timeout)
+
+    def scans(
+        self, symbols: Names = None, *, venues: Names = None, since: Time | None = None, timeout: Span | None = None
+    ) -> Scans:
+        """Returns the factors of all current pairs as a data frame for each minute, as soon as the minute has ended.
+
+        No minute is skipped or repeated, also when a region is lost, and no later read of this client shows an older
+        minute. `since` and `timeout` are those of `stream`.
+        """
+        return Scans(self._regions, {**self._sources(symbols, venues), **times(since=since)}, timeout)
 
     def _read(self, route: str, query: Query, max_staleness: Span | None) -> Result:
         result = self._read_without_warnings(route, query, max_staleness)

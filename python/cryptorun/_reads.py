@@ -11,7 +11,7 @@ import pyarrow.ipc
 from ._arguments import Names, Span, Time, format_amount, format_names, format_span, format_time, parse_span
 from ._errors import StaleData
 from ._https import Query
-from ._regions import Attempt, Degraded, Regions
+from ._regions import Attempt, Behind, Degraded, Regions
 from ._result import ResponseFile, header_of
 
 R = TypeVar("R")
@@ -33,16 +33,17 @@ class Reads(ABC, Generic[R]):
         at: Time | None = None,
         exact: bool = False,
         fill: bool = False,
+        closed: bool = False,
         max_staleness: Span | None = None,
     ) -> R:
         """Returns candles; without `since` and `limit`, those of the last 200 intervals.
 
         `limit` counts each symbol's candles. `at` reads the history tables as they were at that time. `fill` adds a
         candle at the previous close for each interval that is proven to have had no trades, and the column `filled`.
-        That proof costs a few more requests.
+        That proof costs a few more requests. `closed` leaves out the interval that is still open.
         """
         query = {**self._sources(symbols, venues), **times(since=since, until=until, at=at), **numbers(exact)}
-        query.update(interval=interval, limit=limit)
+        query.update(interval=interval, limit=limit, closed="true" if closed else None)
         return self._read_filled(query, max_staleness) if fill else self._read("candles", query, max_staleness)
 
     def trades(
@@ -117,6 +118,8 @@ class Reads(ABC, Generic[R]):
             header = header_of(reader.schema)
             if limit is not None and (staleness := timedelta(milliseconds=header["staleness"])) > limit:
                 raise StaleData(staleness, limit, header["region"])
+            if header.get("finished_to", self._regions.finished_to) < self._regions.finished_to:
+                raise Behind("it has not finished the minute of the last scan")
             if header.get("authority") == "degraded" and not attempt.accepts_degraded:
                 raise Degraded("its copy is cut off from the writer")
             yield reader

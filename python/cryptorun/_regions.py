@@ -1,6 +1,7 @@
 """Finds the workers of a cluster, and moves a request to another region when one cannot serve it."""
 
 import logging
+import math
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -38,16 +39,23 @@ class Degraded(Exception):
     """The worker's copy is cut off from its writer."""
 
 
+class Behind(Exception):
+    """The worker has not yet finished a minute that this client has seen."""
+
+
 class Regions:
     def __init__(self, context: Context, preferred: str | None, timeout_seconds: float) -> None:
         self.https = Https(context)
         self._context, self._preferred, self._timeout_seconds = context, preferred, timeout_seconds
+        self.finished_to = 0
+        """The end of the newest minute whose scan was delivered, in milliseconds since 1970."""
         entries = (it.rpartition("=") for it in context.workers)
         self._workers = self._by_preference([Worker(region, address) for region, _, address in entries])
 
-    def call(self, request: Callable[[Attempt], T]) -> T:
+    def call(self, request: Callable[[Attempt], T], seconds_max: float = math.inf) -> T:
         """Returns the first success, beginning with the worker that had the last one."""
-        deadline, silence_seconds = time.monotonic() + self._timeout_seconds, SILENCE_SECONDS
+        seconds = min(self._timeout_seconds, max(seconds_max, PAUSE_SECONDS))
+        deadline, silence_seconds = time.monotonic() + seconds, SILENCE_SECONDS
         failures: dict[str, Exception] = {}
         accepts_degraded, has_listed = False, not self._workers
         if has_listed:
@@ -56,8 +64,8 @@ class Regions:
             workers = self._workers
             for worker in workers:
                 try:
-                    result = request(Attempt(worker, min(silence_seconds, self._timeout_seconds), accepts_degraded))
-                except (*NETWORK_ERRORS, Degraded, Refused, StaleData) as error:
+                    result = request(Attempt(worker, min(silence_seconds, seconds), accepts_degraded))
+                except (*NETWORK_ERRORS, Behind, Degraded, Refused, StaleData) as error:
                     if isinstance(error, Refused) and error.name in FINAL_PROBLEMS:
                         raise
                     if isinstance(error, Refused) and error.name in UNKNOWN_SOURCE and self._is_starting(worker):
@@ -79,7 +87,7 @@ class Regions:
                     continue
             raise_if_answered(errors or list(failures.values()))
             if time.monotonic() >= deadline:
-                raise self._unavailable(failures)
+                raise self._unavailable(failures, seconds)
             pause(errors)
             if any(isinstance(it, TimeoutError) for it in errors):
                 silence_seconds *= 2
@@ -103,19 +111,19 @@ class Regions:
                     failures[endpoint] = error
             raise_if_answered(list(failures.values()))
             if time.monotonic() >= deadline:
-                raise self._unavailable(failures)
+                raise self._unavailable(failures, self._timeout_seconds)
             pause(list(failures.values()))
 
     def demote(self, worker: Worker) -> None:
         """Makes a worker that has failed the last one to be tried."""
         self._workers = sorted(self._workers, key=lambda it: it == worker)
 
-    def _unavailable(self, failures: dict[str, Exception]) -> Unavailable:
+    def _unavailable(self, failures: dict[str, Exception], seconds: float) -> Unavailable:
         causes = "; ".join(f"{address}: {error}" for address, error in failures.items()) or "no worker"
         is_stopped = failures and all(isinstance(it, ConnectionRefusedError) for it in failures.values())
         if is_stopped and self._context.belongs_to_start():
             causes += "; the cluster on this machine is stopped, so run `cryptorun start` again"
-        return Unavailable(f"no region responded within {self._timeout_seconds:g} s: {causes}")
+        return Unavailable(f"no region responded within {seconds:g} s: {causes}")
 
     def _is_starting(self, worker: Worker) -> bool:
         """Returns whether a worker has no source at all, as in the first seconds of `cryptorun start`."""

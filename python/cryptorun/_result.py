@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, cast
 import pyarrow
 
 from ._arguments import EPOCH, parse_span
-from ._frames import KEY_COLUMNS, index_by_time, widen
+from ._frames import index_by_time, widen
 
 if TYPE_CHECKING:
     import pandas
@@ -89,9 +89,14 @@ class Result:
         if missing := [it for it in ["time", "quality", *names] if it not in self._table.column_names]:
             known = ", ".join(self._table.column_names)
             raise ValueError(f"a wide frame needs the column '{missing[0]}', and this result has: {known}")
-        used = [it for it in self._table.column_names if it in (*KEY_COLUMNS, *names)]
-        frame = Result(self._table.select(used)).to_pandas()
-        return widen(frame, columns if isinstance(columns, str) else names, by_venue, self._step())
+        keys = ("venue", "symbol", "time", "interval", "quality", "price_break")
+        frame = self._table.select([it for it in self._table.column_names if it in (*keys, *names)]).to_pandas()
+        types = {it: "category" for it in ("venue", "symbol")} | {
+            it: str for it in names if is_text(self._table.field(it))
+        }
+        wide = widen(frame.astype(types), columns if isinstance(columns, str) else names, by_venue, self._step())
+        wide.attrs.update(region=self.region, quality=self.quality, reason=self.reason)
+        return wide
 
     def to_polars(self) -> "polars.DataFrame":
         """Returns a data frame whose text columns are categorical. It needs the package `polars`."""

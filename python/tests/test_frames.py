@@ -33,7 +33,9 @@ class FakeWorker:
         self.sources, self.header, self.bodies = sources, header, []
         self.after_request = lambda: None
         attempt = Attempt(Worker("home", ""), 1, False)
-        self.market = cryptorun.Market(SimpleNamespace(https=self, call=lambda it: it(attempt)), "global")
+        self.market = cryptorun.Market(
+            SimpleNamespace(https=self, finished_to=0, call=lambda it: it(attempt)), "global"
+        )
         self.span = {"since": START, "until": START + max(map(len, sources.values())) * MINUTE}
 
     def candles(self, **options):

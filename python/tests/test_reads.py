@@ -196,11 +196,12 @@ def test_a_worker_with_a_revoked_certificate_is_not_read(world, market, tmp_path
 
 def test_the_examples_and_the_manual_run(ranked):
     for arguments, expected in [
-        ([REPOSITORY / "examples/scanner.py"], "BTC/USD"),
+        ([REPOSITORY / "examples/scanner.py", "1"], "BTC/USD"),
         ([REPOSITORY / "examples/backtest.py"], "momentum after fees"),
         (["-c", example("frames.py", "python.md")], "ETH/USD"),
         (["-c", example("wide.py", "python.md")], "ETH/USD"),
         (["-c", example("batches.py", "python.md")], "BTC"),
+        (["-c", example("scans.py", "python.md")], "/USD"),
         (["-c", example("stream.py", "python.md")], "BTC/USD"),
     ]:
         output = subprocess.check_output([sys.executable, *arguments], text=True, timeout=60)

@@ -7,7 +7,7 @@ import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
-from itertools import islice
+from itertools import islice, pairwise, takewhile
 from threading import Event
 
 import pytest
@@ -62,6 +62,37 @@ def test_a_stream_starts_before_the_trades_that_wait_for_their_sync(market):
         assert stream._started_at < datetime.now(UTC) - timedelta(seconds=1)
 
 
+def test_a_stream_times_out_and_then_loses_nothing(market):
+    ids, timeouts = [], 0
+    with market.stream("BTC/USD", venues="kraken", events="trades", timeout="20ms") as stream:
+        deadline = time.monotonic() + 60
+        while (len(ids) < 20 or timeouts < 3) and time.monotonic() < deadline:
+            try:
+                ids.append(next(stream).id)
+            except cryptorun.StreamTimeout:
+                timeouts += 1
+    assert timeouts >= 3 and sorted(ids) == list(range(min(ids), min(ids) + max(len(ids), 20)))
+
+
+def test_a_stream_begins_in_the_past(world, market):
+    since, until = world.ready_at, datetime.now(UTC) - timedelta(seconds=5)
+    with market.stream("BTC/USD", venues="kraken", events="trades", since=since, timeout="30s") as stream:
+        sent = {it.id for it in takewhile(lambda it: it.time < until, stream)}
+    stored = market.trades("BTC/USD", venues="kraken", since=since, until=until).to_pandas().id
+    assert len(stored) > 0 and set(stored) <= sent
+
+
+def test_a_read_is_never_older_than_the_last_scan(act_as):
+    act_as("ana")
+    with cryptorun.connect(timeout="1s") as market, market.scans(PAIRS, since="2m", timeout="30s") as scans:
+        end = next(scans).attrs["time"]
+        assert (market.factors(PAIRS).to_pandas().as_of >= end).all()
+        assert market.candles(PAIRS, since="5m", closed=True).to_pandas().closed.all()
+        market._regions.finished_to += 3_600_000
+        with pytest.raises(cryptorun.Unavailable, match="has not finished the minute"):
+            market.candles(PAIRS)
+
+
 def test_a_lease_is_held_in_one_region_and_ends_with_its_program(world, act_as):
     act_as("scanner-us-east-1")
     with pytest.raises(cryptorun.ConfigurationError, match="app/other"), cryptorun.lease("app/other"):
@@ -83,13 +114,22 @@ def test_a_lease_is_held_in_one_region_and_ends_with_its_program(world, act_as):
 
 def test_reads_and_a_stream_outlast_a_lost_region_a_switchover_and_a_new_configuration(world, market):
     stream, events, regions, stop = market.stream(PAIRS, venues="kraken", exact=True), [], set(), Event()
-    begun = datetime.now(UTC)
+    begun, scanned = datetime.now(UTC), []
+    last_scan = begun + 3 * MINUTE / 2
 
     def follow():
         with stream:
             for event in stream:
                 events.append(event)
                 if stop.is_set():
+                    return
+
+    def scan():
+        with market.scans(PAIRS, venues="kraken", since="1m") as scans:
+            for frame in scans:
+                scanned.append(frame.attrs["time"])
+                assert sorted(frame.symbol) == PAIRS
+                if scanned[-1] + MINUTE > last_scan:
                     return
 
     def read():
@@ -108,7 +148,7 @@ def test_reads_and_a_stream_outlast_a_lost_region_a_switchover_and_a_new_configu
         config["people"]["service:reports"] = {"grants": [{"role": "reader"}]}
 
     with ThreadPoolExecutor() as pool:
-        following, reading = pool.submit(follow), pool.submit(read)
+        following, reading, scanning = pool.submit(follow), pool.submit(read), pool.submit(scan)
         try:
             wait_for("trades", lambda: has_caught_up(begun))
             # A frozen region closes no connection, so only a timeout reveals its loss.
@@ -136,7 +176,9 @@ def test_reads_and_a_stream_outlast_a_lost_region_a_switchover_and_a_new_configu
             stop.set()
         following.result()
         reading.result()
+        scanning.result()
 
+    assert {later - earlier for earlier, later in pairwise(scanned)} == {MINUTE}
     assert len(regions) > 1
     last_sent = {}
     for candle in (it for it in events if isinstance(it, cryptorun.Candle)):
