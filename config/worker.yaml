@@ -43,7 +43,7 @@ venues:
 # Limits this worker to some of its region's scopes (docs/runbooks/add-worker.md). The default is all of them.
 # scopes: { warm/global: {}, hot/us-east-1: {}, hot/us-west-2: {}, hot/eu-west-1: {} }
 
-seal_every: 20s              # the warm tier's batch interval; three batches fit its one-minute target
+seal_every: 20s              # how often open candles are written; closed ones are written at once
 cold:
   commit_every: 3m           # the interval between table versions; leaves time to copy within the 5m target
   sync_every: 5m             # the interval at which missing files are fetched and expired files deleted

@@ -8,12 +8,13 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
+import duckdb
 import pandas
 
 from data_api import Worker
 from oracle.truth import call
-from reads import RETURNS, TOLERANCE, expected_factors
-from world import REGIONS, Demo, check, demo, wait_for
+from reads import TOLERANCE, expected_factors
+from world import REGIONS, REPOSITORY, Demo, check, demo, wait_for
 
 Row = dict[str, Any]
 DAY_S = 86_400
@@ -21,7 +22,9 @@ FETCHED_DAYS = 3
 IMPORTED_DAYS = 16
 PRICES = ["open", "high", "low", "close", "volume"]
 SECONDS = {"1m": 60, "5m": 300, "30m": 1_800, "1h": 3_600, "4h": 14_400, "12h": 43_200, "1d": DAY_S}
-HOURLY = ["rsi", "atr", "relative_volume", "vwap", "turnover_24h"]
+VIEWED = (
+    "SELECT venue, symbol, epoch_ms(time), open, high, low, close, volume, origin FROM best_candles WHERE interval = $1"
+)
 # An estimate from the typical price, or from a candle that ends a little early, stays this close in the simulated market.
 ESTIMATE_ERROR_MAX = 0.03
 
@@ -80,13 +83,33 @@ def compare_candles(worker: Worker, truth: Venue, sources: list[tuple[str, str]]
     check("they were fetched and imported", origins >= {"venue", "file"}, origins)
 
 
+def compare_sql_view(worker: Worker) -> None:
+    database, origins, wrong = duckdb.connect(), set(), []
+    for table in ("candles", "candles_by_interval", "external_candles"):
+        database.execute(f"CREATE VIEW {table} AS FROM read_parquet({worker.files(table)}, union_by_name = true)")
+    database.execute((REPOSITORY / "examples/candles.sql").read_text())
+    for interval, seconds in SECONDS.items():
+        viewed = {it[:3]: it[3:] for it in database.execute(VIEWED, [interval]).fetchall()}
+        for row in worker.rows("candles", interval=interval, since="14d", until="3m", closed="true"):
+            start = pandas.Timestamp(row["time"]).value // 10**6
+            served = (*(Decimal(row[it]) for it in PRICES), row["origin"])
+            if start / 1000 + seconds < time.time() - 180 and row["quality"] != "unknown":
+                origins.add(row["origin"])
+                wrong += [(row, it) for it in [viewed.get((row["venue"], row["symbol"], start))] if it != served]
+    check(
+        f"the SQL view has the API's candles, of the origins {sorted(origins)}",
+        len(origins) == 3 and not wrong,
+        (len(wrong), wrong[:2]),
+    )
+
+
 def compare_factors(name: str, rows: list[Row], minutes: dict[tuple[str, str], Any]) -> None:
     wrong, exact = [], 0
     for row in rows:
         reasons = dict(it.split(": ") for it in row["reason"].split("; ") if it)
         estimated = reasons.get("estimated", "").split(", ")
         expected = expected_factors(minutes[row["venue"], row["symbol"]], pandas.Timestamp(row["as_of"]))
-        for factor in ["price", *(f"return_{it}" for it in RETURNS), *HOURLY]:
+        for factor in expected:
             tolerance = ESTIMATE_ERROR_MAX if factor in estimated else TOLERANCE
             margin = tolerance if factor.startswith("return") else 0
             exact += factor not in estimated
@@ -116,7 +139,9 @@ def compare_past_with_live(world: Demo, worker: Worker) -> None:
     record(worker, 150, served)
     past = worker.rows("factors", since=min(it[2] for it in served), every="1m")
     compared = [(it, served[it["venue"], it["symbol"], it["as_of"]]) for it in past if not it["revised"]]
-    values = [key for key in past[0] if key not in ("time", "staleness", "quality", "reason", "complete")]
+    # These depend on the time of the request.
+    moving = ("time", "staleness", "quality", "reason", "complete", "last_trade", "known_at")
+    values = [key for key in past[0] if not key.endswith(moving)]
     wrong = [(row, it) for row, live in compared for it in live if any(row[key] != it[key] for key in values)]
     count = sum(bool(live) for _, live in compared)
     print(f"      {sum(it['revised'] for it in past)} of {len(past)} past rows are marked as revised")
@@ -137,6 +162,7 @@ def run(program: Path) -> None:
         import_older_candles(world, truth, sources)
         compare_past_with_live(world, worker)
         compare_candles(worker, truth, sources)
+        compare_sql_view(worker)
 
         minutes = {it: truth.minutes(*it) for it in sources}
         for name, times in [("the latest factors", {}), ("past factors", {"since": "5d", "every": "4h"})]:

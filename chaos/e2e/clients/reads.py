@@ -17,7 +17,9 @@ from world import REGIONS, Demo, check, demo, wait_for
 
 EAST = REGIONS[0]
 MINUTES = {"1m": 1, "5m": 5, "15m": 15, "30m": 30, "1h": 60, "4h": 240, "12h": 720, "1d": 1440}
+MINUTES |= {"3m": 3, "45m": 45, "2h": 120, "2d": 2880}
 RETURNS = {"1h": 1, "4h": 4, "12h": 12, "24h": 24, "7d": 168}
+SHORT_RETURNS, ROLLING_VOLUMES = {"5m": 5, "15m": 15}, {"15m": 15, "1h": 60}
 TOLERANCE = 1e-9
 COLUMNS = "venue, symbol, epoch_us(time), open, high, low, close, volume, quote_volume, trades"
 CANDLES = """SELECT venue, symbol, epoch_us(time) // $2 * $2 AS start, arg_min(price, id) AS open, max(price) AS high,
@@ -31,6 +33,12 @@ def differences(one: str, other: str, parameters: list[Any]) -> list[Any]:
     return list(duckdb.execute(both, parameters).fetchall())
 
 
+def rolling_volume(volume: Any, as_of: Any, minutes: int) -> float:
+    start = as_of - pandas.Timedelta(minutes=minutes)
+    day = volume[(volume.index >= start.floor("h") - pandas.Timedelta(days=1)) & (volume.index < start.floor("h"))]
+    return float(volume[volume.index >= start].sum() / (day.sum() * minutes / 1440))
+
+
 def expected_factors(minutes: Any, as_of: Any) -> dict[str, float]:
     minutes = minutes[minutes.index < as_of]
     end = as_of.floor("h")
@@ -40,7 +48,8 @@ def expected_factors(minutes: Any, as_of: Any) -> dict[str, float]:
     )
     hours = hours.reindex(pandas.date_range(hours.index[0], end, freq="h", inclusive="left"))
     close, volume = hours.close.ffill(), hours.volume.fillna(0)
-    earlier = {name: minutes.close[minutes.index < as_of - pandas.Timedelta(hours=n)] for name, n in RETURNS.items()}
+    spans = SHORT_RETURNS | {name: hours * 60 for name, hours in RETURNS.items()}
+    earlier = {name: minutes.close[minutes.index < as_of - pandas.Timedelta(minutes=n)] for name, n in spans.items()}
     return {
         "price": minutes.close.iloc[-1],
         **{f"return_{name}": minutes.close.iloc[-1] / closes.iloc[-1] - 1 for name, closes in earlier.items()},
@@ -49,12 +58,13 @@ def expected_factors(minutes: Any, as_of: Any) -> dict[str, float]:
         "vwap": hours.quote_volume.iloc[-24:].sum() / volume.iloc[-24:].sum(),
         "turnover_24h": hours.quote_volume.iloc[-24:].sum(),
         "relative_volume": volume.iloc[-1] / volume.iloc[-25:-1].mean(),
+        **{f"relative_volume_{name}": rolling_volume(minutes.volume, as_of, n) for name, n in ROLLING_VOLUMES.items()},
     }
 
 
 def replicated(row: dict[str, Any]) -> dict[str, Any]:
     """Leaves out the columns that depend on the time of the request, and the values of the region's order books."""
-    own = ("staleness", "time")
+    own = ("staleness", "time", "last_trade")
     return {key: row[key] for key in row if key not in own and "spread" not in key and "depth" not in key}
 
 
@@ -72,7 +82,7 @@ def compare(world: Demo, when: str) -> None:
             wrong += differences(
                 CANDLES, f"SELECT {COLUMNS} FROM read_parquet($3)", [trades, length * 60_000_000, file]
             )
-        check(f"{name}: candles of eight intervals equal DuckDB's", not wrong, wrong)
+        check(f"{name}: candles of twelve intervals equal DuckDB's", not wrong, wrong)
         minutes = duckdb.execute(CANDLES, [trades, 60_000_000]).df().sort_values("start")
         minutes.index = pandas.to_datetime(minutes.start, unit="us", utc=True)
         served.append([replicated(it) for it in worker.rows("factors")])

@@ -38,6 +38,8 @@ PARTS: dict[str, tuple[str, str, list[int]]] = {
     "crash-bench": ("crash_bench", "run", [3_000]),
     "failover-bench": ("failover_bench", "run", [3]),
     "bulk-bench": ("bulk_bench", "run", [30_000_000]),
+    "minute-bench": ("minute_bench", "run", [200]),
+    "research-bench": ("research_bench", "run", [40]),
     "sparse-bench": ("read_bench", "sparse", [200]),
     "console": ("console", "run", []),
     "phone": ("phone", "run", []),

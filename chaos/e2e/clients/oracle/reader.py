@@ -220,6 +220,7 @@ class Follower:
         self.ids: dict[Source, set[int]] = defaultdict(set)
         self.unjudged: deque[tuple[Read, Row]] = deque()
         self.candles: dict[tuple[Source, int], Row] = {}
+        self.scanned_to: float | None = None
 
     def run(self, stop: threading.Event) -> None:
         while not stop.wait(1):
@@ -227,7 +228,7 @@ class Follower:
                 self.follow(stop)
 
     def follow(self, stop: threading.Event) -> None:
-        query = {"symbols": ",".join(SYMBOLS[:2]), "interval": self.interval}
+        query = {"symbols": ",".join(SYMBOLS[:2]), "interval": self.interval, "events": "trades,candles,scans"}
         read, response = self.client.open(
             "/v1/data/stream", query, {"Last-Event-ID": self.last_id} if self.last_id else {}
         )
@@ -259,12 +260,24 @@ class Follower:
         elif event == "candle":
             self.rules.streamed_candle(read, row)
             self.candles[source_of(row), start_of(row)] = row
+        elif event == "scan":
+            self.take_scan(read, row)
         elif event == "reset":
             self.rules.verdicts.say(f"{read.region} resets its stream")
             self.owes_from = time.time()
 
+    def take_scan(self, read: Read, scan: Row) -> None:
+        end = seconds(scan["finished_to"])
+        if self.scanned_to not in (None, end - MINUTE):
+            self.rules.verdicts.fail("a", read, "scan is out of turn", f"{end} follows {self.scanned_to}")
+        self.scanned_to = end
+        for row in scan["rows"]:
+            self.rules.factor_values(read, row)
+
     def unhealed(self, until: float) -> Iterator[str]:
         """Yields the events before `until` that the stream has not sent."""
+        if (self.scanned_to or 0) < floor(until):
+            yield f"/v1/data/stream has sent the scans only to {self.scanned_to}"
         for source in STREAMED:
             missing = self.rules.missing_trades(source, self.ids[source], self.owes_from + 1, until)
             yield from (f"/v1/data/stream has not sent {it}" for it in missing)

@@ -17,7 +17,21 @@ from functools import cache
 from itertools import pairwise
 from typing import Any, NamedTuple
 
-from .truth import HOUR, HOURLY_FACTORS, MINUTE, RETURN_HOURS, SOURCES, Recording, Source, Trade, Truth, ceil, floor
+from .truth import (
+    HOUR,
+    HOURLY_FACTORS,
+    MINUTE,
+    RETURN_HOURS,
+    RETURN_MINUTES,
+    SOURCES,
+    VOLUME_MINUTES,
+    Recording,
+    Source,
+    Trade,
+    Truth,
+    ceil,
+    floor,
+)
 
 Row = Mapping[str, Any]
 
@@ -109,6 +123,11 @@ def is_fetched(candle: Row) -> bool:
 @cache
 def hourly_factors(recording: Recording, end: int) -> dict[str, float]:
     return recording.hourly_factors(end)
+
+
+@cache
+def minute_factors(recording: Recording, end: int) -> dict[str, float]:
+    return recording.minute_factors(end)
 
 
 class Rules:
@@ -278,6 +297,9 @@ class Rules:
             judged += [it for it in HOURLY_FACTORS if is_settled or it in proven]
             if any(row[it] is not None for it in HOURLY_FACTORS):
                 true |= hourly_factors(recording, hour)
+        if recent := [it for it in (*RETURN_MINUTES, *VOLUME_MINUTES) if row[f"{it}_quality"] == "proven"]:
+            judged += recent
+            true |= minute_factors(recording, round(as_of))
         wrong = [
             f"{name} {row[name]}, not {true.get(name)}"
             for name in judged

@@ -6,6 +6,7 @@ from world import Failure
 
 from . import misleading
 from .faults import FAULTS, Draw, Fault
+from .lateness import LATENESS_FAULTS
 from .truth import Source
 from .wrong_rest import REST_FAULTS, of_seed
 
@@ -20,7 +21,7 @@ DRAWS_MAX = 200
 
 def draw_schedule(seed: int, is_short: bool, forced: list[str] | None) -> list[Fault]:
     draw, names = Draw(seed, SHORT_WINDOW if is_short else WINDOW), list(FAULTS)
-    known, schedule = FAULTS | REST_FAULTS | misleading.MISLEADING_FAULTS, list[Fault]()
+    known, schedule = FAULTS | REST_FAULTS | LATENESS_FAULTS | misleading.MISLEADING_FAULTS, list[Fault]()
     if unknown := set(forced or ()) - set(known):
         raise Failure(f"unknown faults {sorted(unknown)}; known: {', '.join(known)}")
     first = [names[(seed - 1 + it) % len(names)] for it in (0, 20)]
@@ -39,7 +40,7 @@ def draw_schedule(seed: int, is_short: bool, forced: list[str] | None) -> list[F
     for name in drawn if forced is None else []:
         if add(name) and len(schedule) == wanted:
             break
-    for name in of_seed(seed) if forced is None else forced:
+    for name in [*of_seed(seed), *LATENESS_FAULTS] if forced is None else forced:
         if not add(name):
             raise Failure(f"{name} does not fit beside the other faults; try another seed")
     return sorted(schedule, key=lambda it: it.start)

@@ -29,6 +29,8 @@ PUBLISHED_WITHIN = 0.2
 # No region gets a busy pair's trades from longer than this before the demo's start.
 SNAPSHOT_REACH = 5 * MINUTE
 RETURN_HOURS = {"return_1h": 1, "return_4h": 4, "return_12h": 12, "return_24h": 24, "return_7d": 168}
+RETURN_MINUTES = {"return_5m": 5, "return_15m": 15}
+VOLUME_MINUTES = {"relative_volume_15m": 15, "relative_volume_1h": 60}
 HOURLY_FACTORS = ["rsi", "atr", "vwap", "relative_volume"]
 WINDOW_HOURS, PERIOD = 200, 14
 
@@ -139,6 +141,21 @@ class Recording:
             "quote_volume": sum((it.price * it.quantity for it in trades), Decimal()),
             "trades": Decimal(len(trades)),
         }
+
+    def minute_factors(self, end: int) -> dict[str, float]:
+        """Returns the factors of the last minutes before `end`, as far as a region can have their input."""
+        last, found = self.last_before(end), {}
+        for name, minutes in RETURN_MINUTES.items():
+            if last and (earlier := self.last_before(end - minutes * MINUTE)):
+                found[name] = float(last.price / earlier.price) - 1
+        for name, minutes in VOLUME_MINUTES.items():
+            start = end - minutes * MINUTE
+            if (day := floor(start, HOUR) - DAY) >= self.oldest and (usual := self.volume(day, day + DAY)):
+                found[name] = self.volume(start, end) / (usual * minutes * MINUTE / DAY)
+        return found
+
+    def volume(self, since: int, until: int) -> float:
+        return math.fsum(it.quantity for it in self.between(since, until))
 
     def hourly_factors(self, end: int) -> dict[str, float]:
         """Returns the factors of the closed hours before `end`; none for a pair that no region has for so long."""

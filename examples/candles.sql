@@ -1,0 +1,42 @@
+-- The DuckDB view `best_candles`: one candle for each pair, interval and time, from the origin that the API chooses.
+--
+-- Define the views `candles`, `candles_by_interval` and `external_candles` first, each like this:
+--   CREATE VIEW candles AS FROM delta_scan('/var/lib/cryptorun/worker/cold-global/candles');
+
+CREATE OR REPLACE VIEW stored_candles AS
+SELECT *, 'trades' AS origin
+FROM (SELECT *, '1m' AS interval FROM candles UNION ALL BY NAME FROM candles_by_interval)
+QUALIFY revision = max(revision) OVER (PARTITION BY venue, symbol, interval, time)
+UNION ALL BY NAME
+SELECT *, origin = 'venue' AS complete FROM external_candles;
+
+-- Complete trades come first, and the venue's candle second. Of the rest, the one with the most volume lacks the least.
+CREATE OR REPLACE MACRO best_of(name, length, shorter) AS TABLE
+SELECT venue, symbol, name AS interval, time, open, high, low, close, volume, origin
+FROM (
+    FROM stored_candles WHERE interval = name
+    UNION ALL BY NAME
+    SELECT venue, symbol, to_timestamp(epoch(time)::BIGINT // epoch(length)::BIGINT * epoch(length)) AS time,
+        arg_min(open, time) AS open, max(high) AS high, min(low) AS low, arg_max(close, time) AS close,
+        sum(volume) AS volume, arg_max(origin, list_position(['trades', 'venue', 'file'], origin)) AS origin,
+        false AS complete
+    FROM query_table(shorter) GROUP BY ALL
+)
+QUALIFY 1 = row_number() OVER (
+    PARTITION BY venue, symbol, time
+    ORDER BY complete DESC, if(complete, 0, volume) DESC, list_position(['trades', 'venue', 'file'], origin)
+);
+
+CREATE OR REPLACE VIEW no_candles AS FROM stored_candles WHERE false;
+CREATE OR REPLACE VIEW best_1m AS FROM best_of('1m', INTERVAL 1 MINUTE, no_candles);
+CREATE OR REPLACE VIEW best_5m AS FROM best_of('5m', INTERVAL 5 MINUTE, best_1m);
+CREATE OR REPLACE VIEW best_15m AS FROM best_of('15m', INTERVAL 15 MINUTE, best_5m);
+CREATE OR REPLACE VIEW best_30m AS FROM best_of('30m', INTERVAL 30 MINUTE, best_15m);
+CREATE OR REPLACE VIEW best_1h AS FROM best_of('1h', INTERVAL 1 HOUR, best_30m);
+CREATE OR REPLACE VIEW best_4h AS FROM best_of('4h', INTERVAL 4 HOUR, best_1h);
+CREATE OR REPLACE VIEW best_12h AS FROM best_of('12h', INTERVAL 12 HOUR, best_4h);
+CREATE OR REPLACE VIEW best_1d AS FROM best_of('1d', INTERVAL 1 DAY, best_12h);
+
+CREATE OR REPLACE VIEW best_candles AS
+FROM best_1m UNION ALL FROM best_5m UNION ALL FROM best_15m UNION ALL FROM best_30m
+UNION ALL FROM best_1h UNION ALL FROM best_4h UNION ALL FROM best_12h UNION ALL FROM best_1d;
