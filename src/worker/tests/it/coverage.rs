@@ -197,6 +197,11 @@ async fn trades_of_a_lost_file_are_stored_again() {
 
 /// Starts three regions, of which `us-east-1` stores trade 170 with a price that differs from the venue's.
 pub(crate) async fn start_with_a_wrong_trade(lab: &TestWorkers) {
+    run_until_the_wrong_candle_closes(lab).await;
+    lab.run(19, &[BTC]).await;
+}
+
+async fn run_until_the_wrong_candle_closes(lab: &TestWorkers) {
     lab.state().scrub_every = Some("1h");
     REGIONS.iter().for_each(|region| lab.start(region, BTC));
     [warm(), cold()].iter().for_each(|scope| lab.grant(scope, EAST));
@@ -210,7 +215,7 @@ pub(crate) async fn start_with_a_wrong_trade(lab: &TestWorkers) {
     east.hot.on_stored(&wrong);
     lab.run(1, &[BTC]).await;
     lab.state().cut_off_regions.clear();
-    lab.run(70, &[BTC]).await;
+    lab.run(51, &[BTC]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -232,7 +237,7 @@ async fn a_correction_reaches_the_candles_and_tables_of_every_region() {
 #[tokio::test(start_paused = true)]
 async fn candle_that_differs_from_its_trades_is_not_proven() {
     let lab = TestWorkers::new();
-    start_with_a_wrong_trade(&lab).await;
+    run_until_the_wrong_candle_closes(&lab).await;
     // No correction can arrive, so the replica keeps the holder's wrong candle.
     lab.state().cut_off_regions.insert(WEST);
     lab.site(WEST).handle(&warm()).validator.as_ref().unwrap().validate().await;

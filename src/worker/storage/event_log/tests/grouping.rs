@@ -1,5 +1,6 @@
 use super::*;
 use crate::ingest::feed::Via;
+use cryptorun_core::types::market_time::Micros;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -38,7 +39,11 @@ impl RunningFeed {
 
     /// Sends a trade, and returns the counts 50 ms later.
     async fn send(&self, id: u64, via: Via) -> (usize, usize) {
-        let Some(FeedEvent::Trade(trade, _)) = trades([id]).pop() else { unreachable!() };
+        self.send_at(Micros::secs(30), id, via).await
+    }
+
+    async fn send_at(&self, at_us: Micros, id: u64, via: Via) -> (usize, usize) {
+        let trade = crate::ingest::model::Trade { at_us, ..trade(id) };
         self.sender.send(FeedEvent::Trade(trade, via)).await.unwrap();
         self.counts_soon().await
     }
@@ -80,4 +85,13 @@ async fn repairs_live_readers_and_a_shutdown_end_the_wait() {
     assert_eq!(feed.send(6, Via::Feed).await, (6, 5));
     feed.stopping.cancel();
     assert_eq!(feed.counts_soon().await, (6, 6));
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_trades_of_a_minute_do_not_wait() {
+    let feed = RunningFeed::start();
+    assert_eq!(feed.send(1, Via::Feed).await, (1, 1));
+    assert_eq!(feed.send(2, Via::Feed).await, (2, 1));
+    assert_eq!(feed.send_at(Micros::secs(61), 3, Via::Feed).await, (3, 3));
+    assert_eq!(feed.send_at(Micros::secs(62), 4, Via::Feed).await, (4, 3));
 }

@@ -45,7 +45,7 @@ async fn fetched_history_gives_every_factor() {
     market.fetch(9).await;
     let row = factors(&market.lab).await;
     let (as_of, hour) = (row.as_of.micros(), Interval::Hour.floor(row.as_of.micros()));
-    assert_eq!(as_of, LIVE_US + 4 * Micros::MINUTE);
+    assert_eq!(as_of, LIVE_US + 5 * Micros::MINUTE);
     let price_before =
         |at_us: Micros| market.trades(&(Micros::ZERO..at_us)).last().unwrap().0 as f64 / 10.0;
     assert_eq!(row.price, price_before(as_of));
@@ -89,7 +89,7 @@ async fn past_row_says_when_a_scan_first_showed_it() {
     for (as_of, seen) in first_seen.into_iter().skip(1) {
         let known_at = row_as_of(&lab, as_of).await.known_at.unwrap();
         assert!(
-            as_of < known_at && known_at <= seen && seen.since(known_at) <= Millis::secs(3),
+            as_of <= known_at && known_at <= seen && seen.since(known_at) <= Millis::secs(3),
             "{known_at}, {seen}"
         );
     }

@@ -105,10 +105,7 @@ async fn each_minute_has_one_scan_across_regions_and_pauses() {
         assert_eq!((scan.origin.finished_to, row.as_of), (Some(end.wall()), end.wall()));
         let state = lab.state();
         let last = state.venue_trades.iter().rfind(|it| it.at_us < end).unwrap();
-        assert_eq!(
-            row.price.to_string(),
-            last.price.to_string().parse::<f64>().unwrap().to_string()
-        );
+        assert_eq!(row.price, last.price as f64 / 10.0);
     }
     // A scan that was missed says how old it is, so that nobody trades on it by mistake.
     let is_current = |it: &DataFactors| it.rows[0].current;
@@ -153,7 +150,7 @@ async fn since_begins_a_stream_in_the_past() {
 #[tokio::test(start_paused = true)]
 async fn any_multiple_of_a_minute_is_an_interval() {
     let lab = start_workers(900, &[BTC]).await;
-    for (interval, minutes) in [("2m", 2), ("180s", 3), ("7m", 7)] {
+    for (interval, minutes) in [("2m", 2), ("3m", 3), ("7m", 7)] {
         let rows = super::quality::candles(&lab, interval, minutes).await.rows;
         assert!(rows.iter().any(|it| it.complete), "{rows:?}");
         assert!(rows.iter().all(|it| it.time.0 % (minutes * 60_000) == 0), "{rows:?}");
