@@ -7,10 +7,10 @@
 mod response;
 mod slowdown;
 
-pub(crate) use response::HttpResponse;
-pub use response::requested_pause;
+pub use response::{BodyErrors, requested_pause};
+pub(crate) use response::{HttpResponse, Outcome};
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -44,6 +44,11 @@ const TICKERS_MAX_AGE: Duration = Duration::from_secs(2);
 
 /// The first pause after a rate limit without `Retry-After`. It doubles while the refusals continue.
 const PAUSE_FIRST: Duration = Duration::from_secs(10);
+
+/// Errors for this many pairs in a row count as a rate limit, whatever their text.
+const FAILING_PAIRS_MAX: usize = 3;
+/// How long such errors are reported after the last one.
+const REPEATED_ERROR_SHOWN: Duration = Duration::from_secs(120);
 
 /// Recurring checks for missed trades may use at most the built-in budget divided by this value. While history waits,
 /// they also leave it that share of a smaller budget.
@@ -112,8 +117,7 @@ pub struct RestLimits {
     pub burst: u32,
     /// Returns how many of the venue's rate-limit units a request for the given path uses.
     pub weight: fn(&str) -> u32,
-    /// Returns whether a body with status 200 reports a rate limit.
-    pub is_throttled: fn(&[u8]) -> bool,
+    pub body_errors: BodyErrors,
 }
 
 impl RestLimits {
@@ -125,7 +129,7 @@ impl RestLimits {
             interval_per_weight_unit,
             burst: 1,
             weight: |_| 1,
-            is_throttled: |_| false,
+            body_errors: BodyErrors::NONE,
         }
     }
 
@@ -182,6 +186,9 @@ struct Pacing {
     /// The path of the list of pairs, and the time since which the stream has shown no change of it.
     unchanged_listing: Option<(&'static str, BootTime)>,
     last_error: Option<String>,
+    /// The pairs whose bodies were errors since the last accepted request.
+    failing_pairs: BTreeSet<String>,
+    repeated_error: Option<(BootTime, String)>,
 }
 
 impl RestClient {
@@ -198,6 +205,8 @@ impl RestClient {
             refusals: 0,
             unchanged_listing: None,
             last_error: None,
+            failing_pairs: BTreeSet::new(),
+            repeated_error: None,
             weight_budget: Budget::new(limits.interval_per_weight_unit, limits.burst),
             paused_until: BootTime::default(),
         };
@@ -279,16 +288,18 @@ impl RestClient {
         pair: &str,
         path: &str,
     ) -> Result<(RestResponse, bool), RestError> {
-        let response = self.exchange(priority, pair, path).await.and_then(|(response, sent_at)| {
-            if !response.status.is_success() || response.is_rate_limit(self.limits.is_throttled) {
-                self.check_pause()?;
-                let (to, status) = (self.endpoint.authority(), response.status.as_u16());
-                return Err(RestError::Status { to, status });
-            }
-            let dated = response.current_at();
-            let at = dated.unwrap_or(sent_at - response.age());
-            Ok((RestResponse { body: response.body, at }, dated.is_some()))
-        });
+        let response =
+            self.exchange(priority, pair, path).await.and_then(|(response, outcome, sent_at)| {
+                // The venue's adapter reports any other error in a body.
+                if matches!(outcome, Outcome::Failed | Outcome::RateLimit) {
+                    self.check_pause()?;
+                    let (to, status) = (self.endpoint.authority(), response.status.as_u16());
+                    return Err(RestError::Status { to, status });
+                }
+                let dated = response.current_at();
+                let at = dated.unwrap_or(sent_at - response.age());
+                Ok((RestResponse { body: response.body, at }, dated.is_some()))
+            });
         if !priority.is_history() {
             self.pacing().last_error = match &response {
                 Ok(_) | Err(RestError::RateLimited { .. }) => None,
@@ -304,7 +315,7 @@ impl RestClient {
         priority: Priority,
         pair: &str,
         path: &str,
-    ) -> Result<(HttpResponse, WallTime), RestError> {
+    ) -> Result<(HttpResponse, Outcome, WallTime), RestError> {
         let weight = (self.limits.weight)(path);
         self.wait_for_turn(priority, pair, weight).await?;
         let (sent_at, to) = (self.clock.wall(), self.endpoint.authority());
@@ -313,8 +324,9 @@ impl RestClient {
             Ok(Err(cause)) => return Err(RestError::Failed { to, cause }),
             Err(_) => return Err(RestError::TimedOut { to }),
         };
-        self.adapt_pace(&response, weight, sent_at);
-        Ok((response, sent_at))
+        let outcome = self.count_repeats(pair, response.outcome(&self.limits.body_errors));
+        self.adapt_pace(&response, &outcome, weight, sent_at);
+        Ok((response, outcome, sent_at))
     }
 
     /// Returns how many times slower than the built-in pace requests are sent.
@@ -339,9 +351,15 @@ impl RestClient {
         self.clock.wall()
     }
 
-    /// Returns why the last request for live data failed, unless it was for a rate limit.
+    /// Returns why the last request for live data failed, unless it was for a documented rate limit.
     pub fn last_error(&self) -> Option<String> {
-        self.pacing().last_error.clone()
+        let (now, pacing) = (self.clock.boot(), self.pacing());
+        let repeated =
+            pacing.repeated_error.as_ref().filter(|it| now - it.0 < REPEATED_ERROR_SHOWN);
+        pacing
+            .last_error
+            .clone()
+            .or(repeated.map(|it| format!("several pairs got the error '{}'", it.1)))
     }
 
     /// Waits until the rate limits allow a request. Nothing is reserved while waiting, so that a more urgent request
@@ -453,9 +471,32 @@ impl RestClient {
         HttpResponse::read(self.web.send(request.map_err(io::Error::other)?, BODY_MAX).await?)
     }
 
+    /// Turns an error that repeats across pairs into a rate limit.
+    fn count_repeats(&self, pair: &str, outcome: Outcome) -> Outcome {
+        let mut pacing = self.pacing();
+        match &outcome {
+            Outcome::Accepted => pacing.failing_pairs.clear(),
+            Outcome::OtherError(text) => {
+                pacing.failing_pairs.insert(pair.to_owned());
+                if pacing.failing_pairs.len() >= FAILING_PAIRS_MAX {
+                    pacing.repeated_error = Some((self.clock.boot(), text.clone()));
+                    return Outcome::RateLimit;
+                }
+            }
+            _ => {}
+        }
+        outcome
+    }
+
     /// Pauses and slows down after a refusal, and speeds up after a while without one.
-    fn adapt_pace(&self, response: &HttpResponse, weight: u32, sent_at: WallTime) {
-        let is_limit = response.is_rate_limit(self.limits.is_throttled);
+    fn adapt_pace(
+        &self,
+        response: &HttpResponse,
+        outcome: &Outcome,
+        weight: u32,
+        sent_at: WallTime,
+    ) {
+        let is_limit = *outcome == Outcome::RateLimit;
         let (now, mut pacing) = (self.clock.boot(), self.pacing());
         let named = named_pause(response.status, &response.headers, sent_at);
         if now < pacing.paused_until {
@@ -465,8 +506,11 @@ impl RestClient {
         }
         let unnamed = exponential_delay(PAUSE_FIRST, pacing.refusals, DEFAULT_PAUSE);
         let Some(pause) = named.or(is_limit.then_some(unnamed)) else {
-            pacing.refusals = 0;
-            return pacing.slowdown.on_accepted(now, self.limits.interval_per_weight_unit * weight);
+            if *outcome == Outcome::Accepted {
+                pacing.refusals = 0;
+                pacing.slowdown.on_accepted(now, self.limits.interval_per_weight_unit * weight);
+            }
+            return;
         };
         pacing.paused_until = now + pause.max(self.limits.interval_per_weight_unit);
         if is_limit {

@@ -241,7 +241,7 @@ impl Capture {
             self.wait_out_pause().await;
         }
         let (rest, pair) = (&self.connector.rest, symbol.map_or("", Symbol::as_str));
-        let (response, sent_at) = match rest.exchange(Priority::Listing, pair, &path).await {
+        let (response, _, sent_at) = match rest.exchange(Priority::Listing, pair, &path).await {
             Ok(exchanged) => exchanged,
             Err(error) => {
                 self.record(Event::Failed { purpose, path, error: error.to_string() });

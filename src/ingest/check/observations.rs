@@ -5,7 +5,7 @@ use super::capture::{BOOK_LEVELS, newest_page};
 use crate::candles::{CandleList, CandleOffer};
 use crate::model::{Instrument, PairStatus, Symbol, Trade, VenueId};
 use crate::recording::{Entry, Event, Purpose, RecordedResponse, Recording};
-use crate::rest::{HttpResponse, RestResponse};
+use crate::rest::{HttpResponse, Outcome, RestResponse};
 use crate::series::is_out_of_order;
 use crate::stream::{Reading, Tally, TickerTimes, VerifiedBook};
 use crate::tickers::decode_counts;
@@ -204,13 +204,16 @@ impl Observations {
             body: recorded.body.clone().into(),
             sent_bytes: recorded.sent_bytes,
         };
-        if response.is_rate_limit(self.adapters[0].1.capabilities().rest.is_throttled) {
+        let outcome = response.outcome(&self.adapters[0].1.capabilities().rest.body_errors);
+        let is_burst = recorded.purpose == Purpose::Pace;
+        if outcome == Outcome::RateLimit || (is_burst && matches!(outcome, Outcome::OtherError(_)))
+        {
             self.pace.refused_after.get_or_insert(self.pace.sent);
             return;
         }
         self.pace.sent += 1;
-        if recorded.purpose == Purpose::Pace {
-            let is_accepted = response.status.is_success() && self.pace.refused_after.is_none();
+        if is_burst {
+            let is_accepted = outcome == Outcome::Accepted && self.pace.refused_after.is_none();
             self.pace.accepted += usize::from(is_accepted);
             return;
         }

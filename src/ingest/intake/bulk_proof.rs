@@ -2,7 +2,7 @@
 //!
 //! A ticker that agrees with the stream proves nothing unless it is current, and its `Date` does not show that. So each
 //! response must date itself: it proves the time up to which it has counted the streamed trades of other pairs. It
-//! proves nothing if any row lacks a trade that is older than the allowed lag.
+//! proves nothing if several rows lack a trade that is older than the allowed lag.
 //!
 //! A pair that the tickers do not prove is confirmed singly, as is a sample of the others. A row that hides a trade
 //! suspends the use of tickers; any other odd row costs only a single request.
@@ -28,7 +28,7 @@ const ALLOWANCE_MAX_US: Micros = Micros::secs(20);
 const POLL_EVERY_US: Micros = Micros::secs(15);
 /// How much longer than a lag and a poll a pair waits for the tickers before it is confirmed singly.
 const PATIENCE_MARGIN_US: Micros = Micros::secs(10);
-/// The number of pairs whose trades must date a response.
+/// The number of pairs whose trades must date a response, or show that it lags.
 const WITNESSES: usize = 2;
 /// The number of responses in a row that may prove nothing.
 const USELESS_RESPONSES_MAX: u32 = 8;
@@ -36,6 +36,8 @@ const SAMPLE_EVERY: Duration = Duration::from_secs(5);
 /// The time without tickers after they have proven unreliable; doubled each time, up to the maximum.
 const SUSPENSION_FIRST: Duration = Duration::from_secs(120);
 const SUSPENSION_MAX: Duration = Duration::from_secs(3_600);
+/// After this long without a suspension, the next one is short again.
+const FORGIVEN_AFTER: Duration = Duration::from_secs(1_800);
 
 #[derive(Debug)]
 pub(super) struct BulkProof {
@@ -45,6 +47,7 @@ pub(super) struct BulkProof {
     next_sample: BootTime,
     useless_responses: u32,
     suspensions: u32,
+    resumed_at: BootTime,
     /// Why the tickers were last suspended; cleared when they prove pairs again.
     pub(super) problem: Option<String>,
 }
@@ -58,6 +61,7 @@ impl Default for BulkProof {
             next_sample: BootTime::default(),
             useless_responses: 0,
             suspensions: 0,
+            resumed_at: BootTime::default(),
             problem: None,
         }
     }
@@ -114,17 +118,20 @@ impl Intake {
         let api = self.capabilities.venue.spec().ticker_api.counts.as_ref();
         let restarts_daily = api.is_some_and(|it| it.restarts_daily);
         let times = TickerTimes { at_us, before_us: venue_us + Micros::SECOND, restarts_daily };
-        let (mut agreeing, mut counted, mut lag_us) = (Vec::new(), Vec::new(), Micros::ZERO);
+        let (mut agreeing, mut counted) = (Vec::new(), Vec::new());
         for (symbol, count) in counts {
             let Some(stream) = self.streams.get_mut(&symbol) else { continue };
             if let Reading::Agrees { counted_us, lacks_us } =
                 stream.compare_ticker(now, count, times)
             {
                 counted.extend(counted_us);
-                lag_us = lag_us.max(lacks_us.map_or(Micros::ZERO, |it| at_us.saturating_sub(it)));
-                agreeing.push((symbol, lacks_us.is_none()));
+                agreeing.push((symbol, lacks_us.map(|it| at_us.saturating_sub(it))));
             }
         }
+        let mut lags_us: Vec<_> = agreeing.iter().filter_map(|it| it.1).collect();
+        lags_us.sort_unstable();
+        let lag_us = lags_us.into_iter().nth_back(WITNESSES - 1).unwrap_or_default();
+        agreeing.retain(|(_, own_us)| own_us.is_none_or(|it| it <= allowance_us));
         self.bulk.lag.observe(now, lag_us);
         if self.bulk.lag.micros(now) > ALLOWANCE_MAX_US {
             let problem = format!("they trail the stream by {} s", lag_us / Micros::SECOND);
@@ -142,15 +149,18 @@ impl Intake {
             return;
         };
         (self.bulk.useless_responses, self.bulk.problem) = (0, None);
-        for (symbol, has_last_trade) in agreeing {
+        for (symbol, lag_us) in agreeing {
             if let Some(stream) = self.streams.get_mut(&symbol) {
-                stream.on_ticker_agreed(now, has_last_trade.then(|| (to_us, age(&to_us))), out);
+                stream.on_ticker_agreed(now, lag_us.is_none().then(|| (to_us, age(&to_us))), out);
             }
         }
     }
 
     fn suspend_tickers(&mut self, now: BootTime, problem: String) {
         let bulk = &mut self.bulk;
+        if now - bulk.resumed_at > FORGIVEN_AFTER {
+            bulk.suspensions = 0;
+        }
         let pause = exponential_delay(SUSPENSION_FIRST, bulk.suspensions, SUSPENSION_MAX);
         tracing::warn!(
             venue = self.capabilities.venue.as_str(),
@@ -159,7 +169,7 @@ impl Intake {
             "the tickers are unreliable; confirming each quiet pair singly"
         );
         (bulk.next_poll, bulk.useless_responses, bulk.problem) = (now + pause, 0, Some(problem));
-        bulk.suspensions = bulk.suspensions.saturating_add(1);
+        (bulk.suspensions, bulk.resumed_at) = (bulk.suspensions.saturating_add(1), now + pause);
         self.streams.values_mut().for_each(Stream::forget_ticker);
     }
 }

@@ -1,4 +1,4 @@
-//! Interprets the status and the headers of a venue's HTTP response.
+//! Interprets the status, the headers and the errors of a venue's HTTP response.
 
 use bytes::Bytes;
 use cryptorun_core::types::time::{Millis, WallTime};
@@ -25,6 +25,32 @@ pub(crate) struct HttpResponse {
     pub sent_bytes: usize,
 }
 
+/// The errors that a venue sends with status 200.
+#[derive(Debug, Clone, Copy)]
+pub struct BodyErrors {
+    /// Returns the text of a body's error.
+    pub read: fn(&[u8]) -> Option<String>,
+    /// How the documented refusals for a rate limit begin.
+    pub rate_limits: &'static [&'static str],
+    /// How the errors begin that a request itself causes, as with an unknown pair.
+    pub of_the_request: &'static [&'static str],
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Accepted,
+    RateLimit,
+    /// The status is another error.
+    Failed,
+    InvalidRequest,
+    /// The body is an error that may be a rate limit in unknown words.
+    OtherError(String),
+}
+
+impl BodyErrors {
+    pub const NONE: Self = Self { read: |_| None, rate_limits: &[], of_the_request: &[] };
+}
+
 impl HttpResponse {
     pub(super) fn read(response: Response<Bytes>) -> io::Result<Self> {
         let (head, sent) = response.into_parts();
@@ -49,9 +75,20 @@ impl HttpResponse {
         server_time(&self.headers).map(|date| date - self.age())
     }
 
-    /// Returns whether the venue refused the request for its rate limit.
-    pub fn is_rate_limit(&self, is_throttled: fn(&[u8]) -> bool) -> bool {
-        is_limit_status(self.status) || is_throttled(&self.body)
+    pub fn outcome(&self, body_errors: &BodyErrors) -> Outcome {
+        match self.status {
+            status if is_limit_status(status) => return Outcome::RateLimit,
+            status if !status.is_success() => return Outcome::Failed,
+            _ => {}
+        }
+        let Some(text) = (body_errors.read)(&self.body) else { return Outcome::Accepted };
+        let code = text.replace(": ", ":");
+        let is_among = |codes: &[&str]| codes.iter().any(|it| code.starts_with(it));
+        match () {
+            () if is_among(body_errors.rate_limits) => Outcome::RateLimit,
+            () if is_among(body_errors.of_the_request) => Outcome::InvalidRequest,
+            () => Outcome::OtherError(text),
+        }
     }
 }
 

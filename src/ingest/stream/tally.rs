@@ -148,8 +148,10 @@ impl Tally {
                 counted_us: (added > 0).then_some(trade.at_us),
                 lacks_us: self.trades.get(index + 1).map(|next| next.at_us),
             },
-            // The ticker is behind all remembered trades.
-            Some(oldest) if index == 0 && oldest.total > total => {
+            // The ticker is behind all remembered trades. If it shows one of them, only its count is wrong.
+            Some(oldest)
+                if index == 0 && oldest.total > total && !self.trades.iter().any(&is_last) =>
+            {
                 Reading::Agrees { counted_us: None, lacks_us: Some(oldest.at_us) }
             }
             Some(_) => Reading::Unlinked,

@@ -30,6 +30,8 @@ enum Tickers {
         every: usize,
     },
     Empty,
+    /// The last pair's count is too low, although its last trade is right.
+    CountDips,
 }
 
 struct Market {
@@ -140,6 +142,8 @@ impl Market {
             };
             let count = |to_ms: u64| trades[pair].partition_point(|it| *it < to_ms);
             let today = count(at_ms) - count(at_ms / DAY_MS * DAY_MS);
+            let dip = 2 * usize::from(*tickers == Tickers::CountDips && pair == PAIRS - 1);
+            let today = today.saturating_sub(dip);
             let row = json!({ "c": ["100", count(at_ms).to_string()], "t": [today, count(at_ms)] });
             Some((pairs[pair].as_str().replace('/', ""), row))
         };
@@ -206,4 +210,33 @@ fn unreliable_tickers_are_reported_and_tried_again() {
     market.run(240);
     assert_eq!(market.harness.report().ticker_problem, None);
     assert!(market.run(60).0 <= 20);
+}
+
+#[test]
+fn one_odd_row_costs_only_its_pair() {
+    for tickers in [Tickers::CountDips, Tickers::Frozen { at_ms: NOON_MS + 600_000, every: PAIRS }]
+    {
+        let mut market = Market::open(NOON_MS);
+        market.run(600);
+        market.tickers = tickers;
+        for _ in 0..4 {
+            let (requests, _) = market.run(60);
+            assert_eq!(market.harness.report().ticker_problem, None, "{tickers:?}");
+            assert!(requests <= 25, "{tickers:?}: {requests} requests");
+        }
+    }
+}
+
+#[test]
+fn suspensions_are_forgotten_after_a_good_period() {
+    let mut market = Market::open(NOON_MS);
+    for _ in 0..3 {
+        market.run(1_900);
+        market.tickers = Tickers::Late { ms: 45_000 };
+        market.run(60);
+        assert!(market.harness.report().ticker_problem.is_some());
+        market.tickers = Tickers::Current;
+        market.run(240);
+        assert_eq!(market.harness.report().ticker_problem, None);
+    }
 }

@@ -82,6 +82,8 @@ async fn a_rate_limit_pauses_every_request_including_those_already_waiting() {
         (VenueId::Coinbase, response(429, None, ""), 10),
         (VenueId::Coinbase, response(503, Some(45), ""), 45),
         (VenueId::Kraken, response(200, None, throttled), 10),
+        (VenueId::Kraken, response(200, None, r#"{"error":["EService: Throttled: 5"]}"#), 10),
+        (VenueId::Okx, response(200, None, r#"{"code":"50011","msg":"Rate limit"}"#), 10),
     ] {
         let (rest, server) = client(venue, vec![limit]);
         let begun = Instant::now();
@@ -93,6 +95,23 @@ async fn a_rate_limit_pauses_every_request_including_those_already_waiting() {
         }
         assert_eq!(begun.elapsed().as_secs(), pause_s);
         assert_eq!(server.requests.lock().unwrap().len(), 2, "nothing was sent in between");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unknown_error_lowers_the_pace_only_if_it_repeats_across_pairs() {
+    let (unknown, of_pair) =
+        (r#"{"error":["ENew:Calm down"]}"#, r#"{"error":["EQuery:Unknown asset pair"]}"#);
+    for (body, pairs, is_limit) in
+        [(unknown, "ABC", true), (unknown, "AAAB", false), (of_pair, "ABCD", false)]
+    {
+        let (rest, _) =
+            client(VenueId::Kraken, pairs.chars().map(|_| response(200, None, body)).collect());
+        for pair in pairs.chars() {
+            drop(rest.get(Priority::GapRepair, &pair.to_string(), "/").await);
+        }
+        let is_shown = rest.last_error().is_some_and(|it| it.contains("Calm down"));
+        assert_eq!((rest.rest_limit().is_some(), is_shown), (is_limit, is_limit), "{body} {pairs}");
     }
 }
 

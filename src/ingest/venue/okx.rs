@@ -13,6 +13,7 @@ use crate::fields::{
     FieldParser, format_dashed, parse_array, parse_dashed, parse_json, readable_rows,
     scale_of_step, symbol_of_assets,
 };
+use crate::rest::BodyErrors;
 use cryptorun_core::types::market_time::Micros;
 use spec::{CHECKSUM_LEVELS, DISCONNECT_NOTICE_CODE, PAGE_SIZE};
 use std::collections::BTreeMap;
@@ -101,6 +102,20 @@ struct RestEnvelope<'a> {
     data: Option<&'a RawValue>,
 }
 
+impl RestEnvelope<'_> {
+    fn error(&self) -> Option<String> {
+        let reason = self.msg.as_deref().unwrap_or_default();
+        (self.code != "0").then(|| format!("{} {reason:.200}", self.code))
+    }
+}
+
+const BODY_ERRORS: BodyErrors = BodyErrors {
+    read: |body| serde_json::from_slice::<RestEnvelope<'_>>(body).ok()?.error(),
+    rate_limits: &["50011 "],
+    // An invalid parameter, and an unknown instrument.
+    of_the_request: &["51000 ", "51001 "],
+};
+
 fn millis_to_us(text: &str) -> Option<Micros> {
     text.parse::<u64>().ok()?.checked_mul(1_000).map(Micros)
 }
@@ -110,9 +125,8 @@ fn parse_rest_response<'a, T: Deserialize<'a>>(
     body: &'a [u8],
 ) -> Result<Vec<T>, DecodeError> {
     let response: RestEnvelope<'a> = parse_json(channel, body)?;
-    if response.code != "0" {
-        let reason = response.msg.unwrap_or_default();
-        return Err(DecodeError::ErrorResponse { reason: format!("{} {reason}", response.code) });
+    if let Some(reason) = response.error() {
+        return Err(DecodeError::ErrorResponse { reason });
     }
     parse_array(channel, response.data)
 }

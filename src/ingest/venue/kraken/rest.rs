@@ -14,6 +14,7 @@ use serde_json::value::RawValue;
 use crate::decimal::SCALE_MAX;
 use crate::fields::{FieldParser, parse_json};
 use crate::model::{Instrument, Side, Symbol, Trade, VenueId};
+use crate::rest::BodyErrors;
 use crate::venue::{Channel, DecodeError, LATEST_TRADES_COUNT, TradeCursor, TradePage};
 use crate::venue_time::unix_seconds_us;
 
@@ -34,15 +35,14 @@ fn trades_query(symbol: &Symbol, range: &str) -> String {
     format!("/0/public/Trades?pair={}&{range}{class}", rest_name(symbol))
 }
 
-/// Returns whether a body reports a rate limit, which Kraken sends with status 200.
-pub(super) fn is_throttled(body: &[u8]) -> bool {
-    let Err(DecodeError::ErrorResponse { reason }) = parse_rest_result(Channel::Trade, body) else {
-        return false;
-    };
-    ["EGeneral:Too many requests", "EAPI:Rate limit exceeded", "EService:Throttled"]
-        .iter()
-        .any(|limit| reason.starts_with(limit))
-}
+pub(super) const BODY_ERRORS: BodyErrors = BodyErrors {
+    read: |body| match parse_rest_result(Channel::Trade, body) {
+        Err(DecodeError::ErrorResponse { reason }) => Some(reason),
+        _ => None,
+    },
+    rate_limits: &["EGeneral:Too many requests", "EAPI:Rate limit exceeded", "EService:Throttled"],
+    of_the_request: &["EQuery:Unknown asset", "EGeneral:Invalid arguments"],
+};
 
 pub(super) fn instrument_path(symbol: &Symbol) -> String {
     let class = if is_tokenized(symbol) { "&aclass_base=tokenized_asset" } else { "" };

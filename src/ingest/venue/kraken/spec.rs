@@ -56,7 +56,7 @@ pub(super) fn capabilities() -> Capabilities {
         message_every: None,
         // Kraken documents a limit for each IP address and pair. If it counts all pairs together, the pace adapts.
         rest: RestLimits {
-            is_throttled: rest::is_throttled,
+            body_errors: rest::BODY_ERRORS,
             ..RestLimits::per_pair(Duration::from_secs(1))
         },
     }

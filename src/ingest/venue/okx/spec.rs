@@ -1,6 +1,6 @@
 //! The addresses, limits, page sizes and names of OKX.
 
-use super::{Okx, candles, tickers};
+use super::{BODY_ERRORS, Okx, candles, tickers};
 use crate::candles::{CandleOffer, SETTLE_US};
 use crate::model::VenueId;
 use crate::rest::RestLimits;
@@ -67,6 +67,9 @@ pub(super) fn capabilities(carried_channel: Channel) -> Capabilities {
         connect_every: Duration::from_secs(1),
         connect_burst: 1,
         message_every: None,
-        rest: RestLimits::per_pair(Duration::from_millis(200)),
+        rest: RestLimits {
+            body_errors: BODY_ERRORS,
+            ..RestLimits::per_pair(Duration::from_millis(200))
+        },
     }
 }
