@@ -80,18 +80,25 @@ pub fn add(sum: &mut TableCandle, minute: &TableCandle) {
 
 /// Aggregates one-minute candles, which must be sorted by source and time, into candles of `interval`.
 pub fn roll_up(interval: Interval, minutes: &[TableCandle]) -> Vec<TableCandle> {
-    if interval == Interval::Minute {
-        return minutes.to_vec();
-    }
-    let together = |a: &TableCandle, b: &TableCandle| {
-        interval.floor(a.open_us) == interval.floor(b.open_us) && a.has_same_source(b)
-    };
-    let sum = |minutes: &[TableCandle]| {
-        let mut sum = start_longer_candle(interval, &minutes[0]);
-        minutes[1..].iter().for_each(|minute| add(&mut sum, minute));
-        sum
-    };
-    minutes.chunk_by(together).map(sum).collect()
+    if interval == Interval::Minute { minutes.to_vec() } else { sums(interval, minutes).collect() }
+}
+
+/// Yields the candles of `interval` that sorted candles of that or a shorter interval add up to.
+pub fn sums<'a>(
+    interval: Interval,
+    parts: impl IntoIterator<Item = &'a TableCandle>,
+) -> impl Iterator<Item = TableCandle> {
+    let mut parts = parts.into_iter().peekable();
+    std::iter::from_fn(move || {
+        let first = parts.next()?;
+        let mut sum = start_longer_candle(interval, first);
+        let times = sum.open_us..sum.open_us + interval.micros();
+        let belongs = |it: &&TableCandle| times.contains(&it.open_us) && it.has_same_source(first);
+        while let Some(next) = parts.next_if(belongs) {
+            add(&mut sum, next);
+        }
+        Some(sum)
+    })
 }
 
 /// Sorts candles by source and time, and keeps the highest revision of each.

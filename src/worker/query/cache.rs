@@ -114,15 +114,19 @@ impl FileCache {
     }
 }
 
-/// Returns the selected candles of several files by source, and within a source in the order of the files.
-pub fn select(files: &[Arc<Vec<TableCandle>>], selection: &Selection) -> Vec<TableCandle> {
+/// Returns the selected candles of several files. Those of one source are in the order of the files.
+pub fn select(mut files: Vec<Arc<Vec<TableCandle>>>, selection: &Selection) -> Vec<TableCandle> {
     let runs = files.iter().flat_map(|rows| rows.chunk_by(TableCandle::has_same_source));
     let mut runs: Vec<_> =
         runs.filter(|it| selection.has_source(&it[0].venue, &it[0].symbol)).collect();
     // Ordering the runs spares a later sort from moving the rows, which are large.
     runs.sort_by_key(|it| (&it[0].venue, &it[0].symbol));
     let rows = || runs.iter().copied().flatten().filter(|it| selection.times.contains(&it.open_us));
-    let mut selected = Vec::with_capacity(rows().count());
+    let count = rows().count();
+    if matches!(&files[..], [only] if only.len() == count) {
+        return files.pop().map(Arc::unwrap_or_clone).unwrap_or_default();
+    }
+    let mut selected = Vec::with_capacity(count);
     selected.extend(rows().cloned());
     selected
 }

@@ -162,7 +162,7 @@ impl TableSnapshot {
             let read = |it: &Selection| self.scan(interval.table(), &file)?.candles(interval, it);
             parts.push(self.cache.read(&file, interval, selection, read)?);
         }
-        let mut candles = cache::select(&parts, selection);
+        let mut candles = cache::select(parts, selection);
         series::keep_latest_revisions(&mut candles);
         Ok(candles)
     }
@@ -180,7 +180,7 @@ impl TableSnapshot {
             };
             parts.push(self.cache.read(&file, interval, selection, read)?);
         }
-        let mut candles = cache::select(&parts, selection);
+        let mut candles = cache::select(parts, selection);
         candles.sort_by(|a, b| a.sort_key().cmp(&b.sort_key()).then(a.origin.cmp(&b.origin)));
         candles.dedup_by(|a, b| {
             (a.open_us, a.origin) == (b.open_us, b.origin) && a.has_same_source(b)

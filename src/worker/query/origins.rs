@@ -109,25 +109,35 @@ impl CandleReader {
     ) -> Result<(), QueryError> {
         let Some(history) = &self.history else { return Ok(()) };
         let mut by_interval = BTreeMap::<Interval, Vec<_>>::new();
-        for span in spans {
-            if let Replacement::External(origin, stored) = span.by {
-                by_interval.entry(stored).or_default().push((span, origin));
-            }
+        for ReplacedSpan { source, times, by } in spans {
+            let Replacement::External(origin, stored) = *by else { continue };
+            let step =
+                (CHUNK_ROWS * stored.minutes() / interval.minutes()).max(1) * interval.micros();
+            let part = |start: Micros| (start..times.end.min(start + step), *source, origin);
+            by_interval
+                .entry(stored)
+                .or_default()
+                .extend(Micros::steps(times.clone(), step).map(part));
         }
-        for (stored, mut spans) in by_interval {
-            spans.sort_by_key(|(span, _)| span.times.start);
-            let mut rest = spans.as_slice();
-            while let Some((times, count)) = overlapping_run(rest.iter().map(|it| &it.0.times)) {
+        for (stored, mut parts) in by_interval {
+            parts.sort_by_key(|it| it.0.start);
+            // The caller has bounded its own rows, but not the shorter ones that they are summed from.
+            let length_max =
+                if stored == interval { Micros::MAX } else { CHUNK_ROWS * stored.micros() };
+            let mut rest = parts.as_slice();
+            while let Some((times, count)) =
+                overlapping_run(rest.iter().map(|it| &it.0), length_max)
+            {
                 let (run, later) = rest.split_at(count);
-                let selection = selection_of(run.iter().map(|it| it.0.source), times);
+                let selection = selection_of(run.iter().map(|it| it.1), times);
                 let found = history.external_candles(stored, &selection)?;
-                for (ReplacedSpan { source, times, .. }, origin) in run {
+                // The rows are large, so growing the vector would cost as much as filling it.
+                rows.reserve(if stored == interval { found.len() } else { 0 });
+                for (times, source, origin) in run {
                     let own = source.rows_in(&found, |it| it).iter();
                     let own = own.filter(|it| it.origin == *origin && times.contains(&it.open_us));
-                    let own: Vec<_> = own.cloned().collect();
-                    let own =
-                        if stored == interval { own } else { series::roll_up(interval, &own) };
-                    rows.extend(own.into_iter().map(|it| external_candle(interval, it)));
+                    let served = |it| external_candle(interval, it);
+                    rows.extend(series::sums(interval, own).map(served));
                 }
                 rest = later;
             }
@@ -267,11 +277,18 @@ fn choose(
 }
 
 /// Returns the union of the leading ranges that overlap or touch, and their number. The ranges must be sorted by start.
+/// Several ranges are together at most `length_max` long.
 fn overlapping_run<'a>(
     mut ranges: impl Iterator<Item = &'a Range<Micros>>,
+    length_max: Micros,
 ) -> Option<(Range<Micros>, usize)> {
     let (mut union, mut count) = (ranges.next()?.clone(), 1);
-    while let Some(next) = ranges.next().filter(|it| it.start <= union.end) {
+    let mut length = union.end - union.start;
+    for next in ranges {
+        length = length.saturating_add(next.end - next.start);
+        if next.start > union.end || length > length_max {
+            break;
+        }
         (union.end, count) = (union.end.max(next.end), count + 1);
     }
     Some((union, count))
@@ -283,4 +300,18 @@ fn external_candle(interval: Interval, candle: TableCandle) -> IntervalCandle {
         CandleOrigin::Trades | CandleOrigin::File => UnprovenReason::Imported.into(),
     };
     IntervalCandle::new(interval, TableCandle { revision: 0, ..candle }, true, verdict)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_read_has_a_bounded_number_of_rows() {
+        let ranges = [0..40, 0..40, 40..70, 90..95].map(|it| Micros(it.start)..Micros(it.end));
+        let run = |length_max| overlapping_run(ranges.iter(), Micros(length_max)).unwrap();
+        assert_eq!(run(10), (Micros(0)..Micros(40), 1));
+        assert_eq!(run(100), (Micros(0)..Micros(40), 2));
+        assert_eq!(run(u64::MAX), (Micros(0)..Micros(70), 3));
+    }
 }
