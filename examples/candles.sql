@@ -11,31 +11,32 @@ UNION ALL BY NAME
 SELECT *, origin = 'venue' AS complete FROM external_candles;
 
 -- Complete trades come first, and the venue's candle second. Of the rest, the one with the most volume lacks the least.
-CREATE OR REPLACE MACRO best_of(name, length, shorter) AS TABLE
-SELECT venue, symbol, name AS interval, time, open, high, low, close, volume, origin
+-- The macro returns the text of a query, because DuckDB does not nest a table macro within itself.
+CREATE OR REPLACE MACRO best_of(name, minutes, shorter) AS format($$
+SELECT venue, symbol, '{0}' AS interval, time, open, high, low, close, volume, origin
 FROM (
-    FROM stored_candles WHERE interval = name
+    FROM stored_candles WHERE interval = '{0}'
     UNION ALL BY NAME
-    SELECT venue, symbol, to_timestamp(epoch(time)::BIGINT // epoch(length)::BIGINT * epoch(length)) AS time,
+    SELECT venue, symbol, to_timestamp(epoch(time)::BIGINT // (60 * {1}) * 60 * {1}) AS time,
         arg_min(open, time) AS open, max(high) AS high, min(low) AS low, arg_max(close, time) AS close,
         sum(volume) AS volume, arg_max(origin, list_position(['trades', 'venue', 'file'], origin)) AS origin,
         false AS complete
-    FROM query_table(shorter) GROUP BY ALL
+    FROM {2} GROUP BY 1, 2, 3
 )
 QUALIFY 1 = row_number() OVER (
     PARTITION BY venue, symbol, time
     ORDER BY complete DESC, if(complete, 0, volume) DESC, list_position(['trades', 'venue', 'file'], origin)
-);
+)$$, name, minutes, shorter);
 
 CREATE OR REPLACE VIEW no_candles AS FROM stored_candles WHERE false;
-CREATE OR REPLACE VIEW best_1m AS FROM best_of('1m', INTERVAL 1 MINUTE, no_candles);
-CREATE OR REPLACE VIEW best_5m AS FROM best_of('5m', INTERVAL 5 MINUTE, best_1m);
-CREATE OR REPLACE VIEW best_15m AS FROM best_of('15m', INTERVAL 15 MINUTE, best_5m);
-CREATE OR REPLACE VIEW best_30m AS FROM best_of('30m', INTERVAL 30 MINUTE, best_15m);
-CREATE OR REPLACE VIEW best_1h AS FROM best_of('1h', INTERVAL 1 HOUR, best_30m);
-CREATE OR REPLACE VIEW best_4h AS FROM best_of('4h', INTERVAL 4 HOUR, best_1h);
-CREATE OR REPLACE VIEW best_12h AS FROM best_of('12h', INTERVAL 12 HOUR, best_4h);
-CREATE OR REPLACE VIEW best_1d AS FROM best_of('1d', INTERVAL 1 DAY, best_12h);
+CREATE OR REPLACE VIEW best_1m AS FROM query(best_of('1m', 1, 'no_candles'));
+CREATE OR REPLACE VIEW best_5m AS FROM query(best_of('5m', 5, 'best_1m'));
+CREATE OR REPLACE VIEW best_15m AS FROM query(best_of('15m', 15, 'best_5m'));
+CREATE OR REPLACE VIEW best_30m AS FROM query(best_of('30m', 30, 'best_15m'));
+CREATE OR REPLACE VIEW best_1h AS FROM query(best_of('1h', 60, 'best_30m'));
+CREATE OR REPLACE VIEW best_4h AS FROM query(best_of('4h', 240, 'best_1h'));
+CREATE OR REPLACE VIEW best_12h AS FROM query(best_of('12h', 720, 'best_4h'));
+CREATE OR REPLACE VIEW best_1d AS FROM query(best_of('1d', 1440, 'best_12h'));
 
 CREATE OR REPLACE VIEW best_candles AS
 FROM best_1m UNION ALL FROM best_5m UNION ALL FROM best_15m UNION ALL FROM best_30m

@@ -14,8 +14,9 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from decimal import Decimal
+from http.client import HTTPException
 from pathlib import Path
-from threading import Event
+from threading import Event, Thread
 from typing import Any
 
 from oracle.host import DATA_PORT_OFFSET, Host, one_host
@@ -137,6 +138,18 @@ def measure(market: Market, label: str, work: Callable[[], object]) -> tuple[flo
     return cpu / took, max(ages)
 
 
+def print_scan_delays(market: Market) -> None:
+    """Prints how long after each minute's end its scan arrives, until the worker stops."""
+    with suppress(OSError, HTTPException), closing(market.host.connection()) as connection:
+        connection.request("GET", "/v1/data/stream?events=scans&format=arrow")
+        for line in connection.getresponse():
+            if line.startswith(b"data:"):
+                print(
+                    f"      a scan of {len(line) / 1e6:.1f} MB came {time.time() % MINUTE:.2f} s after its minute",
+                    flush=True,
+                )
+
+
 def starve(worker: int, share: float) -> None:
     for _ in range(int(STARVED_SECONDS / STARVED_PERIOD_SECONDS)):
         os.kill(worker, signal.SIGSTOP)
@@ -170,6 +183,7 @@ def run(program: Path, sources: int) -> None:
         market = Market(host, sources // len(STREAM_PATHS))
         wait_for("book of every pair", lambda: market.books() == len(market.sources), START_SECONDS_MAX)
         since, tokens = floor(time.time()) + MINUTE, market.tokens()
+        Thread(target=print_scan_delays, args=[market], daemon=True).start()
         usual, _ = measure(market, "calm", lambda: time.sleep(max(CALM_SECONDS, since - time.time())))
 
         call(market.control, "/fault", {"fault": "surge", "factor": SURGE_FACTOR, "ms": SURGE_SECONDS * 1000})

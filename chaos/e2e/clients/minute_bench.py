@@ -15,6 +15,8 @@ from world import REGIONS, Demo, check, demo, figure, wait_for
 
 MINUTES = int(os.environ.get("MINUTES", "20"))
 DELAY_MS = {"min_ms": 50, "max_ms": 250}
+# Each simulated venue halts some of its pairs.
+TRADING_SHARE = 0.8
 # The workers measure the venues' delay, and store the imported history.
 SETTLE_S = 45
 
@@ -22,7 +24,11 @@ SETTLE_S = 45
 def scan_delays(region: str, sources: int) -> list[float]:
     with cryptorun.connect(region=region) as market, market.scans(timeout="90s") as scans:
         found = [(time.time() - it.attrs["time"].timestamp(), len(it)) for it in islice(scans, MINUTES)]
-        check(f"each scan in {region} has most pairs", scans.region == region and found[-1][1] > sources * 0.9, found)
+        check(
+            f"each scan in {region} has most pairs",
+            scans.region == region and found[-1][1] > sources * TRADING_SHARE,
+            found,
+        )
     return [delay for delay, _ in found]
 
 
@@ -71,7 +77,7 @@ def run(program: Path, sources: int) -> None:
         scale = 1 if sources < 3_000 else 2
         for name, delays, trip in [("", home.result(), 0), (" in another region", away.result(), 0.07)]:
             print(f"      {[round(it, 2) for it in delays]}")
-            figure(f"a minute's scan{name}, p50 in s", statistics.median(delays), aim=0.5 * scale + trip)
+            figure(f"a minute's scan{name}, p50 in s", statistics.median(delays), aim=round(0.5 * scale + trip, 2))
             figure(f"a minute's scan{name}, the longest in s", max(delays), aim=scale + trip)
         print(f"      {[round(it, 2) for it in proofs.result()]}")
         figure("a busy pair's proven candle, p50 in s", statistics.median(proofs.result()), aim=1.5)
