@@ -20,12 +20,13 @@ FROM (
     SELECT venue, symbol, to_timestamp(epoch(time)::BIGINT // (60 * {1}) * 60 * {1}) AS time,
         arg_min(open, time) AS open, max(high) AS high, min(low) AS low, arg_max(close, time) AS close,
         sum(volume) AS volume, arg_max(origin, list_position(['trades', 'venue', 'file'], origin)) AS origin,
-        false AS complete
+        false AS complete, true AS is_sum
     FROM {2} GROUP BY 1, 2, 3
 )
 QUALIFY 1 = row_number() OVER (
     PARTITION BY venue, symbol, time
-    ORDER BY complete DESC, if(complete, 0, volume) DESC, list_position(['trades', 'venue', 'file'], origin)
+    ORDER BY complete DESC, if(complete, 0, volume) DESC, is_sum NULLS LAST,
+        list_position(['trades', 'venue', 'file'], origin)
 )$$, name, minutes, shorter);
 
 CREATE OR REPLACE VIEW no_candles AS FROM stored_candles WHERE false;
