@@ -54,6 +54,7 @@ def report(market: cryptorun.Market, scan: pandas.DataFrame) -> str:
             "surge": home.relative_volume_15m > 1.75,
             "fresh": ~((home.return_24h > 0.12) & (rsi(four_hourly).reindex(home.index) > 70)),
             "venues": (home.price / other.price.reindex(home.index) - 1).abs() < 0.005,
+            "funding": (home.funding_venues >= 2) & (home.funding_z.abs() >= 2),
         }
     )
     best = score[gates.all(axis="columns")].dropna().nlargest(3).round(2).to_dict()

@@ -19,7 +19,7 @@ from ._regions import Attempt, Regions
 from ._result import Result
 from ._scans import Scans
 from ._stream import Stream
-from ._universe import read_universe
+from ._universe import read_pairs, read_universe
 
 
 def connect(
@@ -59,9 +59,33 @@ class Market(Reads[Result]):
         """Returns a reader whose `candles`, `trades` and `factors` yield results of at most `rows` rows."""
         return Batches(self._regions, self._group, rows)
 
-    def universe(self, *, at: Time | None = None, history: bool = False) -> Result:
-        """Returns the spans in which the rule selected a pair: the present ones, those at a time, or all."""
-        return read_universe(self._regions, f"warm/{self._group}", at, history)
+    def universe(self, *, at: Time | None = None, history: bool = False, reconstructed: bool = False) -> Result:
+        """Returns the spans in which the rule selected a pair: the present ones, those at a time, or all recorded ones.
+
+        Spans before the record are reconstructed from stored turnover. `reconstructed` adds them to the `history`.
+        """
+        return read_universe(self._regions, self._group, at, history, reconstructed)
+
+    def pairs(self, *, venues: Names = None) -> Result:
+        """Returns the pairs that the venues list or that have stored candles, with the day of the first candle."""
+        query = {**self._sources(None, venues), "interval": "1d", "limit": 1, **times(since=0)}
+        return read_pairs(self._regions, list_names("venues", venues), self._read_without_warnings("candles", query))
+
+    def funding(
+        self,
+        symbols: Names = None,
+        *,
+        venues: Names = None,
+        since: Time | None = None,
+        until: Time | None = None,
+        open_interest: bool = False,
+    ) -> Result:
+        """Returns the funding rates, or the open interest, of perpetual contracts; without `since`, of the last day.
+
+        `symbols` are spot pairs, and `venues` are funding venues. A backtest may use a row from its `known_at` on.
+        """
+        query = {**self._sources(symbols, venues), **times(since=since, until=until)}
+        return self._read("funding", {**query, "open_interest": "true" if open_interest else None}, None)
 
     def liquidity(self, symbols: Names = None, *, venues: Names = None) -> Result:
         """Returns the present spread and depths of one region's order books."""

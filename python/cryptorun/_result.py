@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, cast
 import pyarrow
 
 from ._arguments import EPOCH, parse_span
-from ._frames import index_by_time, widen
+from ._frames import KEY_COLUMNS, index_by_time, widen
 
 if TYPE_CHECKING:
     import pandas
@@ -75,7 +75,7 @@ class Result:
         if "id" in table.column_names and table["id"].null_count:
             # Floating point, which pandas uses for integers with nulls, would round large ids.
             frame["id"] = table["id"].to_pandas(types_mapper=lambda _: pandas.Int64Dtype())
-        frame.attrs.update(region=self.region, quality=self.quality, reason=self.reason)
+        frame.attrs.update(self._attrs())
         return index_by_time(frame, self._step()) if time_index else frame
 
     def wide(self, columns: str | Sequence[str] = "close", *, by_venue: bool = False) -> "pandas.DataFrame":
@@ -89,13 +89,12 @@ class Result:
         if missing := [it for it in ["time", "quality", *names] if it not in self._table.column_names]:
             known = ", ".join(self._table.column_names)
             raise ValueError(f"a wide frame needs the column '{missing[0]}', and this result has: {known}")
-        keys = ("venue", "symbol", "time", "interval", "quality", "price_break")
-        frame = self._table.select([it for it in self._table.column_names if it in (*keys, *names)]).to_pandas()
+        frame = self._table.select([it for it in self._table.column_names if it in (*KEY_COLUMNS, *names)]).to_pandas()
         types = {it: "category" for it in ("venue", "symbol")} | {
             it: str for it in names if is_text(self._table.field(it))
         }
         wide = widen(frame.astype(types), columns if isinstance(columns, str) else names, by_venue, self._step())
-        wide.attrs.update(region=self.region, quality=self.quality, reason=self.reason)
+        wide.attrs.update(self._attrs())
         return wide
 
     def to_polars(self) -> "polars.DataFrame":
@@ -103,6 +102,9 @@ class Result:
         import polars
 
         return cast(polars.DataFrame, polars.from_arrow(self._table, rechunk=False))
+
+    def _attrs(self) -> dict[str, str | None]:
+        return {"region": self.region, "quality": self.quality, "reason": self.reason}
 
     def _step(self) -> timedelta | None:
         has_interval = len(self) and "interval" in self._table.column_names

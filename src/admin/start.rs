@@ -50,7 +50,7 @@ pub struct StartArgs {
     /// Pairs and patterns that are not selected; '' for none [default: stablecoins and national currencies]
     #[arg(long, value_name = "PAIR,…", value_delimiter = ',', num_args = 1..)]
     exclude: Option<Vec<String>>,
-    /// Venues: kraken, coinbase, binance or okx [default: kraken]
+    /// Venues: kraken, coinbase, okx, binance.us or binance.com [default: kraken]
     #[arg(long = "venue", alias = "venues", value_name = "VENUE,…", value_delimiter = ',', num_args = 1..)]
     venues: Option<Vec<String>>,
     /// How much history to fetch [default: 30d]

@@ -11,9 +11,10 @@ use cryptorun_view::exit::Exit;
 use cryptorun_view::failure::Failure;
 use cryptorun_view::render::table::{Cell, Table, Tone};
 use cryptorun_view::terminal::TerminalInfo;
-use cryptorun_worker::ingest::check::{Capture, CaptureOptions, Finding, Verdict, assess};
+use cryptorun_worker::ingest::check::{Capture, CaptureOptions, Finding, Verdict, assess, funding};
+use cryptorun_worker::ingest::funding::{FundingClient, FundingVenue};
 use cryptorun_worker::ingest::model::{Symbol, VenueId};
-use cryptorun_worker::ingest::recording::Recording;
+use cryptorun_worker::ingest::recording::{Recording, RecordingError};
 use cryptorun_worker::ingest::settings::VenueSettings;
 use std::fs::File;
 use std::io::{Read, Write};
@@ -39,9 +40,9 @@ enum Verb {
 
 #[derive(Clone, Debug, Args)]
 struct CheckArgs {
-    /// Venue: kraken, coinbase, binance or okx
-    #[arg(long, default_value = "kraken", value_parser = str::parse::<VenueId>)]
-    venue: VenueId,
+    /// Venue: kraken, coinbase, okx, binance.us or binance.com; for funding, kraken-futures, hyperliquid or okx-swap
+    #[arg(long, default_value = "kraken", value_parser = parse_venue)]
+    venue: CheckedVenue,
     /// Up to ten pairs to compare, by the venue's names [default: busy, quiet and very cheap ones]
     #[arg(long, alias = "symbol", value_name = "PAIR,…", value_delimiter = ',', value_parser = str::parse::<Symbol>)]
     symbols: Vec<Symbol>,
@@ -52,18 +53,27 @@ struct CheckArgs {
     #[arg(long, value_name = "FILE")]
     record: Option<PathBuf>,
     /// Judge a saved exchange, or a worker's unreadable frames, instead of contacting the venue
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["venue", "symbols", "seconds", "record", "venue_ws"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["venue", "symbols", "seconds", "record", "venue_ws", "venue_rest"])]
     replay: Option<PathBuf>,
     /// Address of the venue's stream, instead of its public one
     #[arg(long, value_name = "URL", requires = "venue_rest")]
     venue_ws: Option<String>,
     /// Address of the venue's REST API, instead of its public one
-    #[arg(long, value_name = "URL", requires = "venue_ws")]
+    #[arg(long, value_name = "URL")]
     venue_rest: Option<String>,
     /// Output format
     #[arg(long, short, value_enum, default_value_t)]
     output: Output,
 }
+
+#[derive(Clone, Copy, Debug)]
+enum CheckedVenue {
+    Spot(VenueId),
+    Funding(FundingVenue),
+}
+
+/// A venue's name, and the findings about it.
+type Assessment = (&'static str, Vec<Finding>);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 enum Output {
@@ -89,44 +99,49 @@ pub(crate) fn capture_of(settings: &VenueSettings) -> Result<Capture, Failure> {
         .map_err(Failure::usage)
 }
 
+fn parse_venue(name: &str) -> Result<CheckedVenue, String> {
+    let funding = FundingVenue::ALL.map(|it| it.spec().name).join(", ");
+    match FundingVenue::named(name) {
+        Some(venue) => Ok(CheckedVenue::Funding(venue)),
+        None => name.parse().map(CheckedVenue::Spot).map_err(|error| format!("{error}, {funding}")),
+    }
+}
+
 fn check(args: &CheckArgs) -> Result<Exit, Failure> {
-    let (recording, is_whole) = match &args.replay {
-        Some(path) => (read(path)?, true),
-        None => record(args)?,
+    let ((venue, findings), is_whole) = match (&args.replay, args.venue) {
+        (Some(path), _) => (replay(path)?, true),
+        (None, CheckedVenue::Spot(venue)) => check_spot(venue, args)?,
+        (None, CheckedVenue::Funding(venue)) => (check_funding(venue, args)?, true),
     };
-    let findings = assess(&recording);
     match args.output {
-        Output::Table => say!("{}", draw(recording.venue, &findings)),
-        Output::Json => {
-            say!("{:#}", serde_json::json!({ "venue": recording.venue, "findings": findings }))
-        }
+        Output::Table => say!("{}", draw(venue, &findings)),
+        Output::Json => say!("{:#}", serde_json::json!({ "venue": venue, "findings": findings })),
     }
     let has = |verdict| findings.iter().any(|it| it.verdict == verdict);
     let has_passed = is_whole && has(Verdict::Holds) && !has(Verdict::Differs);
     Ok(if has_passed { Exit::Done } else { Exit::CheckFailed })
 }
 
-/// Returns the exchange, and false if Ctrl-C has cut it short.
-fn record(args: &CheckArgs) -> Result<(Recording, bool), Failure> {
+/// Also returns false if Ctrl-C has cut the exchange short.
+fn check_spot(venue: VenueId, args: &CheckArgs) -> Result<(Assessment, bool), Failure> {
     if args.symbols.len() > SYMBOLS_MAX {
         return Err(Failure::usage(format!("--symbols takes at most {SYMBOLS_MAX} pairs")));
     }
-    let mut settings = VenueSettings::of(args.venue);
-    if let Some(urls) = args.venue_ws.clone().zip(args.venue_rest.clone()) {
-        (settings.ws_url, settings.rest_url) = urls;
+    let mut settings = VenueSettings::of(venue);
+    if let Some(rest) = args.venue_rest.clone() {
+        let ws = args
+            .venue_ws
+            .clone()
+            .ok_or_else(|| Failure::usage("--venue-rest also needs --venue-ws"))?;
+        (settings.ws_url, settings.rest_url) = (ws, rest);
     }
     let capture = capture_of(&settings)?;
-    let cannot_write =
-        |path: &Path, error| Failure::usage(format!("cannot write {}: {error}", path.display()));
-    let create =
-        |path| File::create(path).map(|file| (path, file)).map_err(|it| cannot_write(path, it));
-    let file = args.record.as_deref().map(create).transpose()?;
+    let save = recorder(args)?;
     let options = CaptureOptions {
         symbols: args.symbols.clone(),
         duration: Duration::from_secs(args.seconds),
     };
-    let _ =
-        writeln!(std::io::stderr(), "checking {} for about {} s", args.venue, args.seconds + 15);
+    let _ = writeln!(std::io::stderr(), "checking {venue} for about {} s", args.seconds + 15);
     let ended = runtime().map_err(Failure::check)?.block_on(async {
         tokio::select! {
             ended = capture.run(&options) => Some(ended),
@@ -134,20 +149,43 @@ fn record(args: &CheckArgs) -> Result<(Recording, bool), Failure> {
         }
     });
     let recording = capture.recording();
-    if let Some((path, mut file)) = file {
-        file.write_all(recording.to_text().as_bytes())
-            .map_err(|error| cannot_write(path, error))?;
-    }
+    save(recording.to_text())?;
     match ended {
         Some(Err(unlisted)) => Err(Failure::usage_hint(
-            format!("{} does not trade {unlisted}", args.venue),
+            format!("{venue} does not trade {unlisted}"),
             "name the pair as the venue does, with its quote currency",
         )),
-        ended => Ok((recording, ended.is_some())),
+        ended => Ok(((venue.as_str(), assess(&recording)), ended.is_some())),
     }
 }
 
-fn read(path: &Path) -> Result<Recording, Failure> {
+fn check_funding(venue: FundingVenue, args: &CheckArgs) -> Result<Assessment, Failure> {
+    let web = WebClient::new().map_err(|error| Failure::check(error_chain(&error)))?;
+    let url = args.venue_rest.as_deref().unwrap_or(venue.spec().rest_url);
+    let client = FundingClient::new(venue, Arc::new(SystemClock), Arc::new(web), url, 1)
+        .map_err(Failure::usage)?;
+    let save = recorder(args)?;
+    let recording = runtime().map_err(Failure::check)?.block_on(funding::capture(&client));
+    save(recording.to_text())?;
+    Ok((venue.spec().name, funding::assess(&recording)))
+}
+
+/// Creates the file of `--record` before the exchange, and returns the function that fills it.
+fn recorder(args: &CheckArgs) -> Result<impl FnOnce(String) -> Result<(), Failure>, Failure> {
+    let cannot_write =
+        |path: &Path, error| Failure::usage(format!("cannot write {}: {error}", path.display()));
+    let create =
+        |path| File::create(path).map(|file| (path, file)).map_err(|it| cannot_write(path, it));
+    let file = args.record.as_deref().map(create).transpose()?;
+    Ok(move |text: String| match file {
+        Some((path, mut file)) => {
+            file.write_all(text.as_bytes()).map_err(|error| cannot_write(path, error))
+        }
+        None => Ok(()),
+    })
+}
+
+fn replay(path: &Path) -> Result<Assessment, Failure> {
     let failed =
         |cause: String| Failure::usage(format!("cannot replay {}: {cause}", path.display()));
     let mut bytes = Vec::new();
@@ -158,10 +196,16 @@ fn read(path: &Path) -> Result<Recording, Failure> {
     }
     let text = text::decode(&bytes, InvalidBytes::Reject)
         .map_err(|_| failed("it is not text in UTF-8; unpack or convert it".to_owned()))?;
-    Recording::parse(&text).map_err(|error| failed(error.to_string()))
+    let assessment = match Recording::<FundingVenue>::parse(&text) {
+        Err(RecordingError::NoHeader) => {
+            Recording::<VenueId>::parse(&text).map(|it| (it.venue.as_str(), assess(&it)))
+        }
+        recording => recording.map(|it| (it.venue.spec().name, funding::assess(&it))),
+    };
+    assessment.map_err(|error| failed(error.to_string()))
 }
 
-fn draw(venue: VenueId, findings: &[Finding]) -> String {
+fn draw(venue: &str, findings: &[Finding]) -> String {
     let mut table = Table::new(&["CHECK", "RESULT", "ASSUMED"]).text_column("MEASURED");
     let mut effects = String::new();
     for Finding { name, assumed, measured, verdict, effect } in findings {

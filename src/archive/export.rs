@@ -13,7 +13,7 @@ pub mod text;
 pub use columns::{stored_trades, to_batch};
 pub use compression::Compression;
 pub use encoder::Encoder;
-pub use rows::CoverageRow;
+pub use rows::{CoverageRow, OpenInterestRow, RateRow};
 
 use cryptorun_core::types::market_time::Micros;
 use serde::Deserialize;

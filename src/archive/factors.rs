@@ -4,6 +4,7 @@
 //! without candles counts as a quiet market only if it is known to have had no trades.
 
 mod bars;
+pub mod funding;
 
 pub use bars::Bars;
 

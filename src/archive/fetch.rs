@@ -47,7 +47,7 @@ pub struct FetchRequest {
     pub since: Option<WallTime>,
     /// The default is the present.
     pub until: Option<WallTime>,
-    /// The default is the pairs that the scope follows.
+    /// Pairs, and patterns such as `*/USD`. The default is the pairs that the scope follows.
     pub symbols: Vec<String>,
     /// The default is the scope's venues.
     pub venues: Vec<String>,

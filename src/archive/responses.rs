@@ -4,6 +4,7 @@ pub use crate::imports::ImportStatus;
 
 use crate::breaks::PriceBreak;
 use crate::tables::candles::CandleOrigin;
+use cryptorun_core::model::universe::UniverseSpan;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::quality::Quality;
 use cryptorun_core::types::region::RegionName;
@@ -273,6 +274,21 @@ pub struct FactorRow {
     /// The volume of the 60 minutes before `as_of`, divided by the mean of the 24 full hours before them.
     #[serde(default)]
     pub relative_volume_1h: Option<f64>,
+    /// The funding rate per hour of the pair's perpetual contracts, as the median of the venues.
+    #[serde(default)]
+    pub funding_rate: Option<f64>,
+    /// The median of the venues' z-scores of that rate against their last 30 days.
+    #[serde(default)]
+    pub funding_z: Option<f64>,
+    /// The number of venues with a recent rate.
+    #[serde(default)]
+    pub funding_venues: u64,
+    /// The contracts' open interest in the base currency, divided by that of 24h earlier, minus 1.
+    #[serde(default)]
+    pub open_interest_change_24h: Option<f64>,
+    /// Whether `in_universe` was not recorded, but reconstructed from stored turnover.
+    #[serde(default)]
+    pub reconstructed: bool,
     #[serde(flatten)]
     pub qualities: FactorQualities,
 }
@@ -346,6 +362,15 @@ pub struct DataFactors {
     pub origin: DataOrigin,
     /// One row per source, in the requested sort order.
     pub rows: Vec<FactorRow>,
+}
+
+/// The response of `GET /v1/data/universe`: the membership before it was recorded.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ReconstructedUniverse {
+    /// A span without `ended_by` ends where the record begins.
+    pub spans: Vec<UniverseSpan>,
+    pub warnings: Vec<String>,
 }
 
 /// The response of `POST /v1/cold/imports/finish` and `/revert`. Each request does a limited part of the work.

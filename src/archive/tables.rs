@@ -2,6 +2,7 @@
 
 pub mod candles;
 pub mod external;
+pub mod funding;
 pub mod intervals;
 pub mod liquidity;
 pub mod merge;
@@ -25,6 +26,8 @@ pub(crate) fn layout(table: &str) -> &'static Layout {
     match table {
         candles::TABLE => &candles::LAYOUT,
         external::TABLE => &external::LAYOUT,
+        funding::RATES => &funding::RATES_LAYOUT,
+        funding::OPEN_INTEREST => &funding::OPEN_INTEREST_LAYOUT,
         intervals::TABLE => &intervals::LAYOUT,
         liquidity::TABLE => &liquidity::LAYOUT,
         quotes::TABLE => &quotes::LAYOUT,

@@ -6,6 +6,7 @@
 mod candles;
 mod capture;
 mod findings;
+pub mod funding;
 mod observations;
 
 pub use capture::{Capture, CaptureOptions};

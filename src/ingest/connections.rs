@@ -51,6 +51,7 @@ struct Opener {
     /// The address and adapter of each kind of connection that a pair needs. The kind that carries trades comes first.
     kinds: Vec<(Option<VenueAddress>, Box<dyn VenueAdapter>)>,
     depth: Option<usize>,
+    samples_books: bool,
     events: mpsc::Sender<FeedEvent>,
 }
 
@@ -101,6 +102,7 @@ impl Connections {
             spawn: platform.spawn,
             kinds,
             depth,
+            samples_books: settings.samples_books,
             events,
         };
         let pairs = watch::Sender::new(Arc::new(settings.followed_pairs(resume)));
@@ -201,7 +203,8 @@ impl Opener {
     ) -> Connection {
         let (address, adapter) = &self.kinds[kind];
         let intake = Intake::new(adapter.new_instance(), &[], self.depth, &ResumePoints::new())
-            .with_message_budget(self.message_budget.clone());
+            .with_message_budget(self.message_budget.clone())
+            .with_sampled_books(self.samples_books);
         let (connector, random) = (self.connector.clone(), Arc::clone(&self.random));
         let (session, feed) =
             VenueSession::new(connector, random, address.clone(), intake, self.events.clone());

@@ -143,6 +143,8 @@ pub struct Intake {
     capabilities: Capabilities,
     streams: BTreeMap<Symbol, Stream>,
     depth: Option<usize>,
+    /// Whether all books but one are only sampled.
+    samples_books: bool,
     phase: ConnectionPhase,
     connected_at: BootTime,
     listing: Listing,
@@ -186,6 +188,7 @@ impl Intake {
             venue,
             capabilities,
             depth,
+            samples_books: false,
             phase: ConnectionPhase::Disconnected,
             connected_at: BootTime::default(),
             listing: Listing::default(),
@@ -213,6 +216,10 @@ impl Intake {
     /// Makes this connection share `message_budget` with the venue's other connections.
     pub fn with_message_budget(self, message_budget: MessageBudget) -> Self {
         Self { message_budget, ..self }
+    }
+
+    pub fn with_sampled_books(self, samples_books: bool) -> Self {
+        Self { samples_books, ..self }
     }
 
     pub fn capabilities(&self) -> Capabilities {
@@ -269,6 +276,8 @@ impl Intake {
         overlap_trades: Vec<Trade>,
         out: &mut Actions,
     ) {
+        // Until now all books were streamed, so that each could be seen to work.
+        self.samples_books = before.samples_books;
         for (symbol, stream) in before.streams {
             if let Some(own) = self.streams.get_mut(&symbol) {
                 own.take_over(now.boot, stream);
@@ -462,7 +471,11 @@ impl Intake {
     /// Starts the work that is due for each pair.
     fn run_due_work(&mut self, now: Now, out: &mut Actions) {
         let is_stalled = self.is_silent_since_a_snapshot_request(now.boot);
+        // One book keeps streaming, so that a quiet connection still shows whether it works.
+        let mut has_streamed_book = false;
         for stream in self.streams.values_mut() {
+            stream.set_book_sampled(self.samples_books && has_streamed_book);
+            has_streamed_book |= stream.is_traded();
             if self.report_counters.maintenance.is_none() {
                 stream.check_book(now.boot, is_stalled, self.venue.as_ref(), out);
             }

@@ -21,6 +21,7 @@ pub mod decimal;
 mod delay;
 pub mod feed;
 mod fields;
+pub mod funding;
 pub mod history;
 pub mod ids;
 pub mod intake;

@@ -7,6 +7,7 @@ use crate::book::Book;
 use crate::model::BookLevel;
 use cryptorun_platform::clock::BootTime;
 use std::collections::VecDeque;
+use std::time::Duration;
 
 /// The distance of each band's edges from the mid price, in basis points.
 pub const BANDS_BPS: [i128; 3] = [50, 100, 200];
@@ -22,6 +23,8 @@ const MEAN_SAMPLES_MIN: u64 = MEAN_SECONDS / 2;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct BookLiquidity {
     pub measured_at: BootTime,
+    /// For a book that is only sampled, how long this measurement stands for it. Otherwise zero.
+    pub sampled_for: Duration,
     /// The best ask minus the best bid, in basis points of the mid price at [`SPREAD_SCALE`].
     pub spread: u64,
     /// The mean of the spreads of the last 60 seconds, if at least half of them have one.

@@ -14,41 +14,37 @@ use crate::decimal::{SCALE_MAX, rescale};
 
 pub use cryptorun_core::types::symbol::Symbol;
 
-/// A venue that has an adapter for live data. This is a fixed list, because the values appear in metric labels and
-/// stored rows.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum VenueId {
-    Kraken,
-    /// Binance.US, which has pairs quoted in USD.
-    Binance,
-    Coinbase,
-    Okx,
+macro_rules! venue_ids {
+    ($($variant:ident $code:literal $name:literal $spec:path;)*) => {
+        /// A venue that has an adapter for live data. This is a fixed list, because the values appear in metric labels
+        /// and stored rows.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+        pub enum VenueId {
+            $(#[serde(rename = $name)] $variant,)*
+        }
+
+        impl VenueId {
+            /// All venues, in the order of their codes.
+            pub const ALL: [Self; [$($code),*].len()] = [$(Self::$variant),*];
+
+            pub fn as_str(self) -> &'static str {
+                match self {
+                    $(Self::$variant => $name,)*
+                }
+            }
+
+            /// Returns the number that identifies the venue on disk.
+            pub fn code(self) -> u8 {
+                match self {
+                    $(Self::$variant => $code,)*
+                }
+            }
+        }
+    };
 }
+cryptorun_core::with_venues!(venue_ids);
 
 impl VenueId {
-    /// All venues, in the order of their codes.
-    pub const ALL: [Self; 4] = [Self::Kraken, Self::Binance, Self::Coinbase, Self::Okx];
-
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Kraken => "kraken",
-            Self::Binance => "binance",
-            Self::Coinbase => "coinbase",
-            Self::Okx => "okx",
-        }
-    }
-
-    /// Returns the number that identifies the venue on disk. Codes are never reused.
-    pub fn code(self) -> u8 {
-        match self {
-            Self::Kraken => 1,
-            Self::Binance => 2,
-            Self::Coinbase => 3,
-            Self::Okx => 4,
-        }
-    }
-
     pub fn from_code(code: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|venue| venue.code() == code)
     }

@@ -5,14 +5,15 @@
 
 use crate::feed::UnreadableFrame;
 use crate::model::{Symbol, VenueId};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 const FORMAT: u32 = 1;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Recording {
-    pub venue: VenueId,
+pub struct Recording<V = VenueId> {
+    pub venue: V,
     pub entries: Vec<Entry>,
 }
 
@@ -83,13 +84,15 @@ pub enum Purpose {
     HourCandles,
     /// One of many requests that test the venue's rate limit.
     Pace,
+    FundingRates,
+    OpenInterest,
 }
 
 /// The first line.
 #[derive(Serialize, Deserialize)]
-struct Header {
+struct Header<V> {
     recording: u32,
-    venue: VenueId,
+    venue: V,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -121,7 +124,9 @@ impl Recording {
         entries.sort_by_key(|it| it.at_ms);
         Self { venue, entries }
     }
+}
 
+impl<V: Copy + Serialize + DeserializeOwned> Recording<V> {
     /// Reads a recording, also after an editor has added carriage returns or empty lines.
     pub fn parse(text: &str) -> Result<Self, RecordingError> {
         let lines = (1..).zip(text.lines());

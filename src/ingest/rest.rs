@@ -8,7 +8,7 @@ mod response;
 mod slowdown;
 
 pub use response::{BodyErrors, requested_pause};
-pub(crate) use response::{HttpResponse, Outcome};
+pub(crate) use response::{HttpResponse, Outcome, region_note};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -23,7 +23,7 @@ use cryptorun_platform::clock::{BootTime, Clock};
 use cryptorun_platform::dial::{Endpoint, UrlError};
 use cryptorun_platform::web::Web;
 use hyper::Request;
-use hyper::header::{ACCEPT, ACCEPT_ENCODING};
+use hyper::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE};
 use tokio::time::sleep;
 
 use super::pace::Budget;
@@ -50,8 +50,8 @@ const FAILING_PAIRS_MAX: usize = 3;
 /// How long such errors are reported after the last one.
 const REPEATED_ERROR_SHOWN: Duration = Duration::from_secs(120);
 
-/// Recurring checks for missed trades may use at most the built-in budget divided by this value. While history waits,
-/// they also leave it that share of a smaller budget.
+/// Recurring checks for missed trades may use at most the built-in budget divided by this value. While books or history
+/// wait, they also leave those that share of a smaller budget.
 const CONFIRMATION_BUDGET_DIVISOR: u32 = 2;
 /// The divisor while the venue allows less than half of the built-in pace, and the scan lacks candles.
 const SCARCE_CONFIRMATION_BUDGET_DIVISOR: u32 = 8;
@@ -60,20 +60,23 @@ const SCARCE_CONFIRMATION_BUDGET_DIVISOR: u32 = 8;
 const LIVE_BURST_DIVISOR: u32 = 2;
 
 /// The purpose of a REST request, most urgent first. A request is not sent while a more urgent request is waiting,
-/// except that history may use the part of the budget that recurring checks may not.
+/// except that order books and history may use the part of the budget that recurring checks may not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Priority {
     Listing,
     GapRepair,
-    Book,
     /// The first check of a pair's latest trades after subscribing to the pair.
     Subscription,
     /// A check of a pair's latest trades that is needed to show that a finished candle lacks no trade.
     Candle,
     /// The periodic check that no trade of a quiet pair was missed.
     Refresh,
+    /// The snapshot of a book that has no quote without it.
+    Book,
     /// The candles without which a pair has no RSI, VWAP or returns up to a day.
     Scan,
+    /// A snapshot that only extends a sound book.
+    Depth,
     /// The other candles of a scope's look-back.
     LookBack,
     /// The trades of a gap that takes many requests. Until they arrive, the look-back's candles serve readers.
@@ -83,14 +86,15 @@ pub enum Priority {
 }
 
 impl Priority {
-    const ALL: [Self; 10] = [
+    const ALL: [Self; 11] = [
         Self::Listing,
         Self::GapRepair,
-        Self::Book,
         Self::Subscription,
         Self::Candle,
         Self::Refresh,
+        Self::Book,
         Self::Scan,
+        Self::Depth,
         Self::LookBack,
         Self::LongGap,
         Self::Bulk,
@@ -141,6 +145,15 @@ impl RestLimits {
     }
 }
 
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RestRequest {
+    pub path: String,
+    /// The JSON of a POST request.
+    pub body: Option<String>,
+    /// The units of the venue's rate limit that the request uses.
+    pub weight: u32,
+}
+
 #[derive(Debug, Clone)]
 pub struct RestResponse {
     pub body: Bytes,
@@ -154,7 +167,7 @@ pub enum RestError {
     Failed { to: String, cause: io::Error },
     #[error("no answer from {to} within {} s", REQUEST_TIMEOUT.as_secs())]
     TimedOut { to: String },
-    #[error("{to} answered {status}")]
+    #[error("{to} answered {status}{}", region_note(*status))]
     Status { to: String, status: u16 },
     #[error("{to} reported a rate limit; requests resume in {} s", left.as_secs())]
     RateLimited { to: String, left: Duration },
@@ -261,7 +274,21 @@ impl RestClient {
         pair: &str,
         path: &str,
     ) -> Result<RestResponse, RestError> {
-        Ok(self.send_in_turn(priority, pair, path).await?.0)
+        self.send(priority, pair, &self.request(path)).await
+    }
+
+    /// Works like [`Self::get`], for any request.
+    pub async fn send(
+        &self,
+        priority: Priority,
+        pair: &str,
+        request: &RestRequest,
+    ) -> Result<RestResponse, RestError> {
+        Ok(self.send_in_turn(priority, pair, request).await?.0)
+    }
+
+    pub(crate) fn request(&self, path: &str) -> RestRequest {
+        RestRequest { path: path.to_owned(), body: None, weight: (self.limits.weight)(path) }
     }
 
     /// Sends a request like [`Self::get`], but fails if the response lacks the venue's time. The result therefore
@@ -272,7 +299,7 @@ impl RestClient {
         pair: &str,
         path: &str,
     ) -> Result<RestResponse, RestError> {
-        match self.send_in_turn(priority, pair, path).await? {
+        match self.send_in_turn(priority, pair, &self.request(path)).await? {
             (response, true) => Ok(response),
             (_, false) => {
                 let cause = io::Error::other("the response has no Date header; check the proxy");
@@ -286,10 +313,10 @@ impl RestClient {
         &self,
         priority: Priority,
         pair: &str,
-        path: &str,
+        request: &RestRequest,
     ) -> Result<(RestResponse, bool), RestError> {
-        let response =
-            self.exchange(priority, pair, path).await.and_then(|(response, outcome, sent_at)| {
+        let response = self.exchange(priority, pair, request).await.and_then(
+            |(response, outcome, sent_at)| {
                 // The venue's adapter reports any other error in a body.
                 if matches!(outcome, Outcome::Failed | Outcome::RateLimit) {
                     self.check_pause()?;
@@ -299,7 +326,8 @@ impl RestClient {
                 let dated = response.current_at();
                 let at = dated.unwrap_or(sent_at - response.age());
                 Ok((RestResponse { body: response.body, at }, dated.is_some()))
-            });
+            },
+        );
         if !priority.is_history() {
             self.pacing().last_error = match &response {
                 Ok(_) | Err(RestError::RateLimited { .. }) => None,
@@ -314,12 +342,13 @@ impl RestClient {
         &self,
         priority: Priority,
         pair: &str,
-        path: &str,
+        request: &RestRequest,
     ) -> Result<(HttpResponse, Outcome, WallTime), RestError> {
-        let weight = (self.limits.weight)(path);
+        let weight = request.weight;
         self.wait_for_turn(priority, pair, weight).await?;
         let (sent_at, to) = (self.clock.wall(), self.endpoint.authority());
-        let response = match tokio::time::timeout(REQUEST_TIMEOUT, self.send_request(path)).await {
+        let response = match tokio::time::timeout(REQUEST_TIMEOUT, self.send_request(request)).await
+        {
             Ok(Ok(response)) => response,
             Ok(Err(cause)) => return Err(RestError::Failed { to, cause }),
             Err(_) => return Err(RestError::TimedOut { to }),
@@ -398,11 +427,11 @@ impl RestClient {
         }
     }
 
-    /// Returns whether a more urgent request is waiting. History ignores recurring checks that have used up their
-    /// share, because with many quiet pairs such a check is always waiting.
+    /// Returns whether a more urgent request is waiting. Books and history ignore recurring checks that have used up
+    /// their share, because with many quiet pairs such a check is always waiting.
     fn must_yield(&self, priority: Priority) -> bool {
         let ignores_checks =
-            priority.is_history() && !self.time_until_next_check(&self.pacing()).is_zero();
+            priority >= Priority::Book && !self.time_until_next_check(&self.pacing()).is_zero();
         Priority::ALL[..priority as usize]
             .iter()
             .any(|higher| !(ignores_checks && higher.is_recurring()) && self.is_waiting(*higher))
@@ -419,7 +448,10 @@ impl RestClient {
             () if factor > 2.0 && self.is_waiting(Priority::Scan) => {
                 SCARCE_CONFIRMATION_BUDGET_DIVISOR
             }
-            () if Priority::ALL.into_iter().any(|it| it.is_history() && self.is_waiting(it)) => {
+            () if Priority::ALL
+                .into_iter()
+                .any(|it| it >= Priority::Book && self.is_waiting(it)) =>
+            {
                 CONFIRMATION_BUDGET_DIVISOR
             }
             () => 1,
@@ -461,13 +493,20 @@ impl RestClient {
         }
     }
 
-    async fn send_request(&self, path: &str) -> io::Result<HttpResponse> {
+    async fn send_request(
+        &self,
+        RestRequest { path, body, .. }: &RestRequest,
+    ) -> io::Result<HttpResponse> {
         let mut url = format!("{}{path}", self.endpoint.origin());
         if let Some(query) = &self.query {
             url = format!("{url}{}{query}", if path.contains('?') { '&' } else { '?' });
         }
-        let request = Request::get(url).header(ACCEPT, "application/json");
-        let request = request.header(ACCEPT_ENCODING, "gzip").body(Bytes::new());
+        let request = match body {
+            Some(_) => Request::post(url).header(CONTENT_TYPE, "application/json"),
+            None => Request::get(url),
+        };
+        let request = request.header(ACCEPT, "application/json").header(ACCEPT_ENCODING, "gzip");
+        let request = request.body(Bytes::from(body.clone().unwrap_or_default()));
         HttpResponse::read(self.web.send(request.map_err(io::Error::other)?, BODY_MAX).await?)
     }
 

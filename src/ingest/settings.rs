@@ -1,5 +1,6 @@
 //! A worker's settings for one venue, and the adapters and connections that follow from them.
 
+use super::funding::FundingVenue;
 use super::model::{Symbol, VenueId};
 use super::sequence::{FollowedPair, FollowedPairs, ResumePoints};
 use super::venue::VenueAdapter;
@@ -15,9 +16,18 @@ pub struct VenueSettings {
     /// The levels per side of every subscription at Kraken, and of the deepest snapshot at Binance. Without it, each
     /// pair gets as many as its liquidity bands need.
     pub depth: Option<u16>,
+    /// Whether books are measured every minute or so, instead of streamed.
+    pub samples_books: bool,
     /// Whether to connect to the venue. If false, the feed receives only trades from other regions.
     pub connects: bool,
     /// The number of processes, including this one, that share an IP address and thus the venue's rate limits.
+    pub processes_sharing_ip: u32,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FundingSettings {
+    pub venue: FundingVenue,
+    pub rest_url: String,
     pub processes_sharing_ip: u32,
 }
 
@@ -30,6 +40,7 @@ impl VenueSettings {
             rest_url: venue.spec().rest_url.to_owned(),
             symbols: Vec::new(),
             depth: None,
+            samples_books: false,
             connects: true,
             processes_sharing_ip: 1,
         }

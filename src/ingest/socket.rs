@@ -22,7 +22,7 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 use super::intake::{EndReason, Fetch, FetchKind, Intake, IntakeAction, Now};
 use super::overload::{Overload, OverloadWatch};
 use super::pace::Budget;
-use super::rest::{RestClient, RestError, RestResponse, requested_pause};
+use super::rest::{RestClient, RestError, RestResponse, region_note, requested_pause};
 use super::settings::VenueSettings;
 
 /// The maximum size of a WebSocket message. The largest in practice is Coinbase's snapshot of BTC-USD, about 5 MB.
@@ -53,7 +53,7 @@ pub enum CloseReason {
     Blocked,
     #[error("the connection failed")]
     Failed(#[from] Box<Error>),
-    #[error("the venue refused the connection with HTTP status {status}")]
+    #[error("the venue refused the connection with HTTP status {status}{}", region_note(*status))]
     Refused { status: u16, retry_after: Option<Duration> },
     #[error("cannot connect")]
     Unreachable(#[source] std::io::Error),

@@ -4,6 +4,7 @@
 
 mod book_depth;
 mod book_repair;
+mod book_visits;
 mod confirmation;
 mod gaps;
 mod renumbering;
@@ -21,6 +22,7 @@ use crate::intake::{Actions, IntakeAction};
 use crate::model::{Instrument, PairStatus, Source, Symbol, Trade};
 use crate::sequence::{ResumePoint, SequenceVerdict, SeriesAssignment, TradeSequence};
 use crate::venue::{Capabilities, Channel};
+use book_visits::BookVisits;
 use confirmation::Confirmation;
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::trade_id::TradeId;
@@ -62,6 +64,7 @@ pub struct Stream {
     suspected_renumbering: Option<Renumbering>,
     gaps: Vec<OpenGap>,
     book: VerifiedBook,
+    visits: BookVisits,
     disconnected_since: Option<BootTime>,
     report: SymbolReport,
 }
@@ -109,6 +112,7 @@ impl Stream {
             suspected_renumbering: None,
             gaps: missing.iter().map(|it| OpenGap::new(it.ids, it.since_us, None)).collect(),
             book,
+            visits: BookVisits::default(),
             disconnected_since: None,
             report: SymbolReport::default(),
         }
@@ -360,13 +364,17 @@ impl Stream {
         let set_aside = self.set_aside();
         let quote = self.book.quote(self.price_and_qty_scales()).filter(|_| self.is_traded());
         SymbolReport {
-            state: self.state(set_aside.as_ref()),
+            state: self.state(now, set_aside.as_ref()),
             last_trade: self.sequence.last(),
             is_listing_known: self.is_listing_known(),
             gaps_open: self.gaps.len() as u32 + u32::from(self.book.broken_since().is_some()),
             ids_missing: self.sequence.missing().count(),
             quote,
-            liquidity: quote.and(self.book.liquidity.latest()),
+            liquidity: self
+                .visits
+                .sample(now)
+                .filter(|_| self.is_traded())
+                .or(quote.and(self.book.liquidity.latest())),
             last_quote: self.book.last_quote,
             unverified_for: self.book.unverified_for(now),
             set_aside,
@@ -394,7 +402,7 @@ impl Stream {
             .or_else(|| of(&self.book_subscription, SetAsideCause::Book))
     }
 
-    fn state(&self, set_aside: Option<&SetAside>) -> SymbolState {
+    fn state(&self, now: BootTime, set_aside: Option<&SetAside>) -> SymbolState {
         if set_aside.is_some_and(|it| it.cause != SetAsideCause::Book) {
             return SymbolState::Refused;
         }
@@ -406,7 +414,8 @@ impl Stream {
             return SymbolState::Gap { since };
         }
         let has_trades = self.is_latest_trade_known || self.trade_subscription.is_none();
-        if has_trades && self.is_book_ready() { SymbolState::Live } else { SymbolState::Waiting }
+        let has_book = self.is_book_ready() || self.visits.sample(now).is_some();
+        if has_trades && has_book { SymbolState::Live } else { SymbolState::Waiting }
     }
 
     fn is_book_ready(&self) -> bool {

@@ -8,6 +8,7 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::num::NonZeroU32;
 
 /// A fault to inject into the venue simulator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -138,6 +139,16 @@ pub enum VenueFault {
         #[serde(default)]
         rest_only: bool,
     },
+    /// A funding venue, such as `hyperliquid`, rejects all requests with an HTTP status.
+    BlockFunding {
+        venue: String,
+        status: u16,
+        ms: u64,
+    },
+    /// From now on, OKX fixes the funding rate of every contract at this interval. Only the first such fault counts.
+    FundingInterval {
+        seconds: NonZeroU32,
+    },
     /// New, suspended or delisted pairs begin to trade at `venue`, or at all venues.
     List {
         symbols: Vec<String>,
@@ -158,10 +169,16 @@ pub enum Exchange {
     Binance,
     Coinbase,
     Okx,
+    #[serde(rename = "binance.com")]
+    #[value(name = "binance.com")]
+    BinanceCom,
 }
 
 impl Exchange {
-    pub const ALL: [Self; 4] = [Self::Kraken, Self::Binance, Self::Coinbase, Self::Okx];
+    pub const ALL: [Self; 5] =
+        [Self::Kraken, Self::Binance, Self::Coinbase, Self::Okx, Self::BinanceCom];
+    /// The venues that the demo follows.
+    pub const OF_DEMO: [Self; 4] = [Self::Kraken, Self::Binance, Self::Coinbase, Self::Okx];
 
     pub fn name(self) -> &'static str {
         match self {
@@ -169,6 +186,7 @@ impl Exchange {
             Self::Binance => "binance",
             Self::Coinbase => "coinbase",
             Self::Okx => "okx",
+            Self::BinanceCom => "binance.com",
         }
     }
 }
@@ -217,6 +235,12 @@ pub enum RestFault {
     Odd,
     /// Stop updating the tickers of every second pair
     Frozen,
+    /// Lower the count of trades in every seventh of Kraken's tickers
+    FallingCounts,
+    /// Refuse with a documented rate limit in the body and status 200, as Kraken and OKX can
+    LimitInBody,
+    /// Refuse with an undocumented error in the body and status 200, at Kraken and OKX
+    ErrorInBody,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
@@ -282,6 +306,8 @@ impl VenueFault {
             | Self::SkipIds { .. }
             | Self::LateAcks { .. }
             | Self::Delay { .. }
+            | Self::BlockFunding { .. }
+            | Self::FundingInterval { .. }
             | Self::List { .. }
             | Self::Delist { .. }
             | Self::Block { .. } => None,

@@ -76,6 +76,7 @@ pub struct WorkerApi {
     pub tls: Arc<TlsStore>,
     factor_tasks: Arc<reads::factors::FactorTasks>,
     stream_work: Arc<reads::live::StreamWork>,
+    replays: Arc<reads::universe::Replays>,
     deferred: Arc<deferred::DeferredRequests>,
     /// The runtime of the worker's own tasks, if the API has another. Requests that change something run there.
     pub(crate) worker_runtime: Option<Handle>,
@@ -155,8 +156,17 @@ async fn certs(State(api): State<WorkerApi>) -> Json<Credentials> {
 
 impl WorkerApi {
     pub fn new(worker: WorkerState, tls: Arc<TlsStore>) -> Self {
-        let (factor_tasks, stream_work, deferred, stopped) = Default::default();
-        Self { worker, tls, factor_tasks, stream_work, deferred, worker_runtime: None, stopped }
+        let (factor_tasks, stream_work, replays, deferred, stopped) = Default::default();
+        Self {
+            worker,
+            tls,
+            factor_tasks,
+            stream_work,
+            replays,
+            deferred,
+            worker_runtime: None,
+            stopped,
+        }
     }
 
     /// Returns a scope's handle if the caller may read the scope and the data residency rules allow the scope's rows to

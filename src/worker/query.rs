@@ -29,7 +29,7 @@ use cryptorun_archive::file::FileError;
 use cryptorun_core::types::trade_id::TradeId;
 
 /// About how many rows a read holds in memory at a time.
-const CHUNK_ROWS: u64 = 100_000;
+pub(crate) const CHUNK_ROWS: u64 = 100_000;
 
 #[derive(Debug, thiserror::Error)]
 pub enum QueryError {

@@ -3,7 +3,7 @@
 `fencing` needs Debian's postgresql, `lease-bench` its etcd-server and etcd-client, and `dashboard` its prometheus. The
 parts about data and the console need the packages that `.ci/full` installs. `oracle` needs deltalake and pyarrow, and
 for some faults libfaketime and root. `paging` needs the same, and Debian's prometheus-alertmanager. `scan-oracle`,
-`research`, `five-years` and `outside-ca` always need libfaketime.
+`research`, `past-universe`, `five-years` and `outside-ca` always need libfaketime.
 `backups`, `backup-bench` and `recovery` need MinIO, boto3, blake3 and a program with
 the feature `s3`. `failover-bench` needs etcd, PostgreSQL and Patroni.
 """
@@ -31,6 +31,8 @@ PARTS: dict[str, tuple[str, str, list[int]]] = {
     "history": ("history", "run", []),
     "quick-start": ("quick_start", "run", []),
     "research": ("research", "run", []),
+    "funding": ("funding", "run", []),
+    "past-universe": ("past_universe", "run", []),
     "trino": ("trino", "run", []),
     "recovery": ("backups", "run_runbooks", []),
     "backup-bench": ("backups", "bench", []),

@@ -15,7 +15,7 @@ use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{HotFeed, HotStream};
 use cryptorun_lab::demo::Lab;
 use cryptorun_lab::probe::{OrFail, Result, fail, wait_for};
-use cryptorun_lab::protocol::Exchange::{Binance, Coinbase, Kraken, Okx};
+use cryptorun_lab::protocol::Exchange::{Binance, BinanceCom, Coinbase, Kraken, Okx};
 use recording::{Recording, RecordingFolder};
 use replay::Replay;
 use std::collections::BTreeSet;
@@ -141,7 +141,7 @@ async fn check_recording(
         let faults = failed + reported.gaps + reported.quarantined + missing as u64;
         let proof = match exchange {
             Kraken | Okx => format!("{passed} of {checksums} checksums"),
-            Binance | Coinbase => format!("{} frames", reported.frames),
+            Binance | BinanceCom | Coinbase => format!("{} frames", reported.frames),
         };
         let evidence = format!(
             "{proof}, {stored} of {trades} trades; {failed} bad checksums, {} gaps, {} unreadable frames",

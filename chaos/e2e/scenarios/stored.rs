@@ -102,7 +102,8 @@ async fn venue_trades(world: &World, spans: &[SymbolSpan<'_>]) -> Result<Trades>
     sleep(Duration::from_secs(1)).await; // Venues publish with a delay.
     let mut all = Trades::new();
 
-    let venues = if world.options.all_venues { &Exchange::ALL[..] } else { &[Exchange::Kraken] };
+    let venues =
+        if world.options.all_venues { &Exchange::OF_DEMO[..] } else { &[Exchange::Kraken] };
     for venue in venues.iter().map(|venue| venue.name()) {
         for &(symbol, ref span) in spans {
             for trade in world.venue.listed_trades((venue, symbol), span).await? {

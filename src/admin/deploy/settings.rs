@@ -180,6 +180,7 @@ fn scope(deployment: &Deployment, state: &RenderState, name: &str, own: &Mapping
         ("lookback", json!(cold.and_then(|it| it.lookback).map(format_duration))),
         ("quotes", json!(cold.and_then(|it| it.quotes.then_some(true)))),
         ("liquidity", json!(cold.and_then(|it| it.liquidity.then_some(true)))),
+        ("funding", json!(cold.and_then(|it| it.funding.then_some(true)))),
     ]);
     merged(defaults, [&deployment.scope_defaults, own])
 }

@@ -14,6 +14,7 @@ use cryptorun_platform::settings::Reader;
 use cryptorun_view::args::ClientArgs;
 use cryptorun_view::client::{CliClient, connect};
 use cryptorun_view::failure::{Failure, settings_failure};
+use cryptorun_worker::ingest::funding::FundingVenue;
 use cryptorun_worker::ingest::model::VenueId;
 use cryptorun_worker::ingest::settings::VenueSettings;
 use serde::Serialize;
@@ -97,14 +98,18 @@ impl DeploymentFile {
         }
         if args.simulated {
             let [ws, rest] = [0, 1].map(|next| loopback(base_port + VENUE_PORT_OFFSET + next));
-            let paths =
-                [("kraken", "v2"), ("binance", "stream"), ("coinbase", "coinbase"), ("okx", "okx")];
-            for (venue, path) in paths {
-                // The simulator enforces its limits only on named clients.
-                let client = format!("client={REGION}");
-                let urls =
-                    (format!("ws://{ws}/{path}?{client}"), format!("http://{rest}?{client}"));
+            // The simulator enforces its limits only on named clients.
+            let client = format!("client={REGION}");
+            for venue in VenueId::ALL.map(VenueId::as_str) {
+                let urls = (
+                    format!("ws://{ws}/{venue}?{client}"),
+                    format!("http://{rest}?{client}&venue={venue}"),
+                );
                 self.set_addresses(venue, &urls.0, &urls.1);
+            }
+            for venue in FundingVenue::ALL {
+                let path = ["hosts", REGION, "worker", "venues", venue.spec().name, "rest"];
+                self.set(&path, format!("http://{rest}?{client}"));
             }
         }
         if let Some((ws, rest)) = args.venue_ws.as_ref().zip(args.venue_rest.as_ref()) {
@@ -112,6 +117,10 @@ impl DeploymentFile {
                 return Err(Failure::usage("--venue-ws and --venue-rest need exactly one venue"));
             };
             self.set_addresses(venue.as_str(), ws, rest);
+            // A user who names the venue's address expects no request to a public one.
+            if self.stored.is_none() {
+                self.set(&["funding"], false);
+            }
         }
         deploy::check(self.reader(), &self.path()).map_err(settings_failure)
     }
@@ -305,6 +314,8 @@ fn new_deployment(is_simulated: bool) -> Value {
         ("venues", json!(["kraken"])),
         ("lookback", json!("30d")),
         ("liquidity", json!(true)),
+        ("funding", json!(true)),
+        ("worker", json!({ "sample_books": true })),
         ("scopes", json!({ "warm/global": { "retention": WARM_RETENTION }, "cold/global": {} })),
         ("symbols", json!(["*/USD"])),
         ("top", json!(DEFAULT_TOP)),

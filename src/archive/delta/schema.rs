@@ -3,6 +3,7 @@
 //! A schema only grows. A newer release may add nullable columns; old files stay unchanged, and their rows have nulls
 //! there. A release that does not know a column keeps it in the schema.
 
+use crate::tables::funding::{OPEN_INTEREST, RATES};
 use serde_json::{Value, json};
 
 /// Returns the table's description for the Delta Lake metadata.
@@ -23,6 +24,10 @@ pub(crate) fn description(table: &str) -> &'static str {
         crate::tables::quotes::TABLE => {
             "Best bid and ask, once a second; none where no verified price was known"
         }
+        RATES => {
+            "The funding rates that the venues fixed for the perpetual contracts of the scope's pairs"
+        }
+        OPEN_INTEREST => "Samples of those contracts' open interest and predicted funding rate",
         crate::tables::trades::CSV_TABLE => "CSV copies of the files of trades",
         _ => "Trades, each once, by the venue's number",
     }
@@ -42,6 +47,15 @@ fn column_comment(table: &str, column: &str) -> &'static str {
         "time" if table == crate::tables::liquidity::TABLE => {
             "The full minute at which the book was measured"
         }
+        "time" if table == RATES => "When the venue fixed the rate",
+        "time" if table == OPEN_INTEREST => "When the open interest was measured",
+        "known_at" => "When the row was received; for fetched history, 15 minutes after its time",
+        "interval_seconds" => "The period that the rate is for; for fetched open interest, an hour",
+        "contract" => "The venue's name of the contract",
+        "pairs" => "The spot pairs whose price agreed with the contract's, separated by spaces",
+        "rate" => "The fraction of a position that longs pay to shorts for the interval",
+        "predicted_rate" => "The venue's prediction of the next rate",
+        "open_interest" => "In the base currency; each position counts once",
         "time" => "When the candle begins",
         "date" if table == crate::tables::external::TABLE => {
             "The first day of the month of time, in UTC"
@@ -129,7 +143,9 @@ mod tests {
     use super::*;
     use crate::tables::{candles, external, intervals, liquidity, quotes, trades};
 
-    const TABLES: [&str; 6] = [
+    const TABLES: [&str; 8] = [
+        RATES,
+        OPEN_INTEREST,
         trades::TABLE,
         external::TABLE,
         candles::TABLE,

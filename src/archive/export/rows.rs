@@ -1,4 +1,4 @@
-//! Column definitions for exported trades, candles, factors and coverage.
+//! Column definitions for exported trades, candles, factors, funding and coverage.
 
 use super::ExportCell::{
     Boolean, Decimal, Float, Integer, OptionalBoolean, OptionalDecimal, OptionalTime, Text, Time,
@@ -7,6 +7,7 @@ use super::{Column, ExportCell, ExportRow};
 use crate::interval::Interval;
 use crate::responses::FactorRow;
 use crate::series::{IntervalCandle, MinuteSum};
+use crate::tables::funding::{FundingRow, MatchedContract};
 use crate::tables::trades::synthetic_ids::is_synthetic_id;
 use crate::tables::trades::{TableTrade, Taker};
 use cryptorun_core::types::market_time::Micros;
@@ -119,10 +120,59 @@ impl ExportRow for FactorRow {
         ("return_15m_quality", |it| quality(it.qualities.return_15m_quality)),
         ("relative_volume_15m_quality", |it| quality(it.qualities.relative_volume_15m_quality)),
         ("relative_volume_1h_quality", |it| quality(it.qualities.relative_volume_1h_quality)),
+        ("funding_rate", |it| Float(it.funding_rate)),
+        ("funding_z", |it| Float(it.funding_z)),
+        ("funding_venues", |it| Integer(Some(it.funding_venues))),
+        ("open_interest_change_24h", |it| Float(it.open_interest_change_24h)),
+        ("reconstructed", |it| Boolean(it.reconstructed)),
     ];
 
     fn example() -> Self {
         Self::default()
+    }
+}
+
+pub struct RateRow(pub FundingRow);
+pub struct OpenInterestRow(pub FundingRow);
+
+impl ExportRow for RateRow {
+    const COLUMNS: &'static [Column<Self>] = &[
+        ("venue", |it| Text(&it.0.contract.venue)),
+        ("symbol", |it| Text(it.0.contract.symbol.as_str())),
+        ("time", |it| Time(it.0.at_us)),
+        ("known_at", |it| Time(it.0.known_us)),
+        ("interval_seconds", |it| Integer(Some(it.0.interval_seconds))),
+        ("rate", |it| Float(it.0.rate)),
+        ("rate_per_hour", |it| Float(it.0.rate_per_hour())),
+        ("contract", |it| Text(&it.0.contract.name)),
+        ("pairs", |it| Text(&it.0.contract.pairs)),
+    ];
+
+    fn example() -> Self {
+        let TableTrade { venue, symbol, .. } = TableTrade::example();
+        let (name, pairs, at_us, known_us, interval_seconds, rate, open_interest, price) =
+            Default::default();
+        let contract = MatchedContract { venue, symbol, name, pairs }.into();
+        Self(FundingRow { contract, at_us, known_us, interval_seconds, rate, open_interest, price })
+    }
+}
+
+impl ExportRow for OpenInterestRow {
+    const COLUMNS: &'static [Column<Self>] = &[
+        ("venue", |it| Text(&it.0.contract.venue)),
+        ("symbol", |it| Text(it.0.contract.symbol.as_str())),
+        ("time", |it| Time(it.0.at_us)),
+        ("known_at", |it| Time(it.0.known_us)),
+        ("interval_seconds", |it| Integer(Some(it.0.interval_seconds))),
+        ("predicted_rate", |it| Float(it.0.rate)),
+        ("open_interest", |it| Float(it.0.open_interest)),
+        ("price", |it| Float(it.0.price)),
+        ("contract", |it| Text(&it.0.contract.name)),
+        ("pairs", |it| Text(&it.0.contract.pairs)),
+    ];
+
+    fn example() -> Self {
+        Self(RateRow::example().0)
     }
 }
 

@@ -166,13 +166,20 @@ fn text_overlap<'a>(
 pub struct Scanner<R> {
     file: R,
     metadata: ArrowReaderMetadata,
+    columns: ProjectionMask,
     next_row_group: usize,
     row_group: Option<ParquetRecordBatchReader>,
 }
 
 impl<R: ChunkReader + Clone + 'static> Scanner<R> {
     pub fn open(file: R) -> Result<Self, FileError> {
-        Ok(Self { metadata: file::read_metadata(&file)?, file, next_row_group: 0, row_group: None })
+        let (metadata, columns) = (file::read_metadata(&file)?, ProjectionMask::all());
+        Ok(Self { metadata, columns, file, next_row_group: 0, row_group: None })
+    }
+
+    /// Makes the batches have only these columns, so that no other is decoded.
+    pub(crate) fn with_columns<'a>(self, names: impl IntoIterator<Item = &'a str>) -> Self {
+        Self { columns: ProjectionMask::columns(self.metadata.parquet_schema(), names), ..self }
     }
 
     /// Returns the next selected rows. `interval` selects by the column of that name, which the table must have.
@@ -220,6 +227,7 @@ impl<R: ChunkReader + Clone + 'static> Scanner<R> {
         let (file, metadata) = (self.file.clone(), self.metadata.clone());
         let mut reader = ParquetRecordBatchReaderBuilder::new_with_metadata(file, metadata)
             .with_row_groups(vec![index])
+            .with_projection(self.columns.clone())
             .with_batch_size(BATCH_ROWS);
         if overlap == Overlap::Some {
             let keys = ["venue", "symbol", "interval", "time"];

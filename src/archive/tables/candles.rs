@@ -171,15 +171,16 @@ pub fn scan<R: ChunkReader + Clone + 'static>(
 pub(crate) fn read_rows(rows: &RowBatch) -> Result<Vec<TableCandle>, FileError> {
     let (complete, revisions) =
         (rows.flags("complete")?, rows.values::<ArrowInt32Type>("revision")?);
-    let mut candles = read_values(rows)?;
+    let mut candles = Vec::new();
+    append_values(rows, &mut candles)?;
     for ((candle, complete), revision) in candles.iter_mut().zip(complete).zip(revisions) {
         (candle.complete, candle.revision) = (complete, revision.cast_unsigned());
     }
     Ok(candles)
 }
 
-/// Converts the columns that all tables of candles have.
-pub(crate) fn read_values(rows: &RowBatch) -> Result<Vec<TableCandle>, FileError> {
+/// Converts the columns that all tables of candles have, and appends the candles to `to`.
+pub(crate) fn append_values(rows: &RowBatch, to: &mut Vec<TableCandle>) -> Result<(), FileError> {
     let (venues, symbols, times_us) = (rows.venues()?, rows.symbols()?, rows.times()?);
     let [open, high, low, close, volume] =
         ["open", "high", "low", "close", "volume"].map(|name| rows.decimals(name));
@@ -203,7 +204,8 @@ pub(crate) fn read_values(rows: &RowBatch) -> Result<Vec<TableCandle>, FileError
         complete: true,
         revision: 0,
     };
-    Ok((0..rows.len()).map(candle).collect())
+    to.extend((0..rows.len()).map(candle));
+    Ok(())
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ use cryptorun_core::types::market_time::Micros;
 use parquet::data_type::Int64Type;
 use parquet::file::reader::ChunkReader;
 use parquet::file::writer::SerializedFileWriter;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub const TABLE: &str = "external_candles";
@@ -53,6 +54,9 @@ pub(crate) const LAYOUT: Layout = Layout {
 const INTERVAL: usize = 2;
 const TIME: usize = 3;
 const ORIGIN: usize = 12;
+
+/// The lowest and the highest price of the candles that begin on a day, by source and day.
+pub type DailyRanges = BTreeMap<(String, Micros), [i128; 2]>;
 
 /// A row of the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -101,11 +105,41 @@ pub fn read<R: ChunkReader + Clone + 'static>(
     interval: Interval,
     selection: &Selection,
 ) -> Result<Vec<TableCandle>, FileError> {
-    let (mut scanner, mut all) = (Scanner::open(file)?, Vec::new());
+    let (mut scanner, mut batches) = (Scanner::open(file)?, Vec::new());
     while let Some(picked) = scanner.next_rows(selection, Some(interval))? {
-        all.extend(read_candles(&picked)?);
+        batches.push(picked);
     }
-    Ok(all)
+    read_candles(&batches)
+}
+
+/// Widens `ranges` to the selected candles of a verified file, whatever their interval and origin.
+pub fn add_price_ranges<R: ChunkReader + Clone + 'static>(
+    file: R,
+    selection: &Selection,
+    ranges: &mut DailyRanges,
+) -> Result<(), FileError> {
+    let mut scanner = Scanner::open(file)?.with_columns(["venue", "symbol", "time", "low", "high"]);
+    while let Some(rows) = scanner.next_rows(selection, None)? {
+        let (venues, symbols, times_us) = (rows.venues()?, rows.symbols()?, rows.times()?);
+        let (lows, highs) = (rows.decimals("low")?, rows.decimals("high")?);
+        let mut start = 0;
+        while start < rows.len() {
+            let day = Interval::Day.floor(Micros(times_us[start].cast_unsigned()));
+            let times = day.cast_signed()..(day + Interval::Day.micros()).cast_signed();
+            let (mut end, mut low, mut high) = (start, i128::MAX, i128::MIN);
+            while end < rows.len()
+                && venues.keys[end] == venues.keys[start]
+                && symbols.keys[end] == symbols.keys[start]
+                && times.contains(&times_us[end])
+            {
+                (low, high, end) = (low.min(lows[end]), high.max(highs[end]), end + 1);
+            }
+            let key = (format!("{}:{}", venues[start], symbols[start]), day);
+            let range = ranges.entry(key).or_insert([low, high]);
+            (*range, start) = ([range[0].min(low), range[1].max(high)], end.max(start + 1));
+        }
+    }
+    Ok(())
 }
 
 /// Passes all rows of a verified file to `each`, one row group at a time.
@@ -117,9 +151,13 @@ pub fn read_row_groups<R: ChunkReader + Clone + 'static>(
     while let Some(picked) = scanner.next_rows(&everything, None)? {
         let intervals = picked.labels("interval", |it| it.parse::<Interval>().ok())?;
         let imports = picked.labels("import", |it| Some(Arc::<str>::from(it)))?;
-        let rows = read_candles(&picked)?.into_iter().enumerate().map(|(row, candle)| {
-            ExternalCandle { interval: intervals[row], candle, import: Arc::clone(&imports[row]) }
-        });
+        let rows = read_candles(std::slice::from_ref(&picked))?.into_iter().enumerate().map(
+            |(row, candle)| ExternalCandle {
+                interval: intervals[row],
+                candle,
+                import: Arc::clone(&imports[row]),
+            },
+        );
         each(rows.collect())?;
     }
     Ok(())
@@ -192,8 +230,13 @@ fn put_row_group(
     Ok(())
 }
 
-fn read_candles(rows: &RowBatch) -> Result<Vec<TableCandle>, FileError> {
-    let (origins, mut all) = (rows.labels("origin", parse_origin)?, candles::read_values(rows)?);
-    all.iter_mut().enumerate().for_each(|(row, candle)| candle.origin = origins[row]);
+fn read_candles(batches: &[RowBatch]) -> Result<Vec<TableCandle>, FileError> {
+    // Candles are large, so growing the vector would cost as much as filling it.
+    let mut all = Vec::with_capacity(batches.iter().map(RowBatch::len).sum());
+    for rows in batches {
+        let (origins, first) = (rows.labels("origin", parse_origin)?, all.len());
+        candles::append_values(rows, &mut all)?;
+        all[first..].iter_mut().enumerate().for_each(|(row, candle)| candle.origin = origins[row]);
+    }
     Ok(all)
 }

@@ -138,6 +138,7 @@ fn listing_values(listing: &Listing) -> impl Iterator<Item = (&'static str, Stri
         ("lookback", listing.lookback.map(format_duration)),
         ("quotes", listing.quotes.then(|| true.to_string())),
         ("liquidity", listing.liquidity.then(|| true.to_string())),
+        ("funding", listing.funding.then(|| true.to_string())),
     ];
     values.into_iter().filter_map(|(key, value)| Some((key, value?)))
 }

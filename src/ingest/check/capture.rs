@@ -3,7 +3,7 @@
 use crate::candles::{self, CandleOffer, CandleRequest};
 use crate::model::{Instrument, Source, Symbol};
 use crate::recording::{Entry, Event, Purpose, RecordedResponse, Recording};
-use crate::rest::{Priority, RestResponse};
+use crate::rest::{Priority, RestClient, RestRequest, RestResponse};
 use crate::settings::VenueSettings;
 use crate::socket::{CloseReason, Connector, Socket, SocketEvent, VenueAddress};
 use crate::tickers;
@@ -240,30 +240,10 @@ impl Capture {
         if purpose != Purpose::Pace {
             self.wait_out_pause().await;
         }
-        let (rest, pair) = (&self.connector.rest, symbol.map_or("", Symbol::as_str));
-        let (response, _, sent_at) = match rest.exchange(Priority::Listing, pair, &path).await {
-            Ok(exchanged) => exchanged,
-            Err(error) => {
-                self.record(Event::Failed { purpose, path, error: error.to_string() });
-                return None;
-            }
-        };
-        let header = |name: &str| response.headers.get(name)?.to_str().ok();
-        let headers = RECORDED_HEADERS.into_iter().filter_map(|name| Some((name, header(name)?)));
-        let event = Event::Response(RecordedResponse {
-            purpose,
-            symbol: symbol.cloned(),
-            path,
-            status: response.status.as_u16(),
-            headers: headers.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
-            sent_bytes: response.sent_bytes,
-            body: String::from_utf8_lossy(&response.body).into_owned(),
-        });
-        let at_ms = header(RECORDED_AT_HEADER).and_then(|it| it.parse().ok());
-        let at_ms = at_ms.unwrap_or(self.connector.clock.wall().0);
-        lock(&self.entries).push(Entry { at_ms, event });
-        let at = response.current_at().unwrap_or(sent_at);
-        response.status.is_success().then_some(RestResponse { body: response.body, at })
+        let rest = &self.connector.rest;
+        let (entry, response) = record_request(rest, purpose, symbol, &rest.request(&path)).await;
+        lock(&self.entries).push(entry);
+        response
     }
 
     async fn wait_out_pause(&self) {
@@ -276,6 +256,38 @@ impl Capture {
     fn record(&self, event: Event) {
         lock(&self.entries).push(Entry { at_ms: self.connector.clock.wall().0, event });
     }
+}
+
+/// Sends a request, and returns the entry for its outcome, and the response if it is a success.
+pub(super) async fn record_request(
+    rest: &RestClient,
+    purpose: Purpose,
+    symbol: Option<&Symbol>,
+    request: &RestRequest,
+) -> (Entry, Option<RestResponse>) {
+    let (path, pair) = (request.path.clone(), symbol.map_or("", Symbol::as_str));
+    let (response, _, sent_at) = match rest.exchange(Priority::Listing, pair, request).await {
+        Ok(exchanged) => exchanged,
+        Err(error) => {
+            let event = Event::Failed { purpose, path, error: error.to_string() };
+            return (Entry { at_ms: rest.wall_time().0, event }, None);
+        }
+    };
+    let header = |name: &str| response.headers.get(name)?.to_str().ok();
+    let headers = RECORDED_HEADERS.into_iter().filter_map(|name| Some((name, header(name)?)));
+    let event = Event::Response(RecordedResponse {
+        purpose,
+        symbol: symbol.cloned(),
+        path,
+        status: response.status.as_u16(),
+        headers: headers.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+        sent_bytes: response.sent_bytes,
+        body: String::from_utf8_lossy(&response.body).into_owned(),
+    });
+    let at_ms = header(RECORDED_AT_HEADER).and_then(|it| it.parse().ok());
+    let entry = Entry { at_ms: at_ms.unwrap_or(rest.wall_time().0), event };
+    let at = response.current_at().unwrap_or(sent_at);
+    (entry, response.status.is_success().then_some(RestResponse { body: response.body, at }))
 }
 
 /// Returns the request for the page of candles that ends with the unfinished one.

@@ -267,7 +267,7 @@ impl Observations {
                 let list = CandleList::decode(self.venue, &request, response)?;
                 self.pairs.entry(symbol.clone()).or_default().candles.push(list);
             }
-            (Purpose::Pace, _) | (_, None) => {}
+            (Purpose::Pace | Purpose::FundingRates | Purpose::OpenInterest, _) | (_, None) => {}
         }
         Ok(())
     }

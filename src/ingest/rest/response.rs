@@ -9,8 +9,9 @@ use hyper::{Response, StatusCode};
 use std::io::{self, Read};
 use std::time::Duration;
 
-/// The maximum size of a response. A thousand trades are about 100 kB, and the list of all pairs is 1 MB.
-pub(super) const BODY_MAX: usize = 8 << 20;
+/// The maximum size of a response. A thousand trades are about 100 kB, and the list of all pairs at binance.com
+/// is several megabytes.
+pub(super) const BODY_MAX: usize = 32 << 20;
 /// The longest pause after a rate limit without `Retry-After`.
 pub(super) const DEFAULT_PAUSE: Duration = Duration::from_secs(30);
 /// The maximum rate-limit pause, which equals Binance's longest ban.
@@ -89,6 +90,15 @@ impl HttpResponse {
             () if is_among(body_errors.of_the_request) => Outcome::InvalidRequest,
             () => Outcome::OtherError(text),
         }
+    }
+}
+
+/// Returns the explanation to append to a status with which venues refuse a country.
+pub(crate) fn region_note(status: u16) -> &'static str {
+    match status {
+        451 => ": the venue does not serve this region",
+        403 => ": the venue may not serve this region",
+        _ => "",
     }
 }
 

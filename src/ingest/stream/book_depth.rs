@@ -109,6 +109,12 @@ impl BookDepth {
         has_shrunk
     }
 
+    /// Returns whether the next samples decide on a deeper snapshot.
+    pub fn may_grow_soon(&self) -> bool {
+        (1..SHORT_SAMPLES_MIN).contains(&self.short_samples)
+            && self.step_above(self.loaded).is_some()
+    }
+
     fn step_above(&self, levels: usize) -> Option<usize> {
         STEPS.into_iter().find(|step| (levels + 1..=self.most).contains(step))
     }

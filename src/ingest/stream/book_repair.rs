@@ -475,7 +475,7 @@ impl Stream {
             let symbol = &self.source.symbol;
             // A snapshot that only extends a sound book must not delay the repair of other books.
             let is_sound = self.book.is_valid() && !self.book.levels.needs_refill();
-            let priority = if is_sound { Priority::Candle } else { Priority::Book };
+            let priority = if is_sound { Priority::Depth } else { Priority::Book };
             if let Some(path) = venue.book_path(symbol, self.book.depth.on_requested()) {
                 out.push(IntakeAction::fetch(symbol, FetchKind::Book, path, priority));
             }
@@ -492,8 +492,14 @@ impl Stream {
             return book.liquidity.discard();
         }
         let sample = book.liquidity.sample(now, &book.levels, price_scale + qty_scale);
-        if sample.is_some_and(|it| is_settled && book.depth.needs_snapshot(&it, &book.levels)) {
+        let Some(sample) = sample.filter(|_| is_settled) else { return };
+        if book.depth.needs_snapshot(&sample, &book.levels) {
             self.refresh_book(now);
+        } else if sample.bids.is_complete() && sample.asks.is_complete()
+            || !book.depth.may_grow_soon()
+        {
+            let (bids, asks) = book.levels.level_counts();
+            self.end_visit(now, sample, bids + asks);
         }
     }
 

@@ -82,6 +82,11 @@ impl Subscription {
         (self.failures, self.set_aside_reason, self.max_pairs_per_request) = (0, None, None);
     }
 
+    /// Unsubscribes until a time, without counting a failure.
+    pub(super) fn rest_until(&mut self, until: BootTime) {
+        self.state = State::SetAside { until, subscribed: true };
+    }
+
     pub(super) fn set_aside(&mut self, now: BootTime, reason: String, subscribed: bool) {
         let until = now + exponential_delay(RETRY_FIRST, self.failures, RETRY_MAX);
         self.state = State::SetAside { until, subscribed };

@@ -68,7 +68,7 @@ fn list(venue: VenueId, minutes: Range<u64>, volume: &str) -> String {
         let trades = if volume == "0" { 0 } else { 7 };
         match venue {
             VenueId::Kraken => json!([s, "10.1", "12.5", "9", "11", "10.7", volume, trades]),
-            VenueId::Binance => {
+            VenueId::Binance | VenueId::BinanceCom => {
                 json!([
                     s * 1000,
                     "10.1",
@@ -104,7 +104,7 @@ fn list(venue: VenueId, minutes: Range<u64>, volume: &str) -> String {
         (minutes.clone().map(row).collect(), minutes.clone().rev().map(row).collect());
     match venue {
         VenueId::Kraken => json!({"error": [], "result": {"XXBTZUSD": oldest_first, "last": 0}}),
-        VenueId::Binance => json!(oldest_first),
+        VenueId::Binance | VenueId::BinanceCom => json!(oldest_first),
         VenueId::Coinbase => json!(newest_first),
         VenueId::Okx => json!({"code": "0", "msg": "", "data": newest_first}),
     }

@@ -6,6 +6,7 @@ mod candles;
 mod coinbase;
 mod containment;
 mod damaged_input;
+mod funding;
 mod harness;
 mod history;
 mod liquidity;

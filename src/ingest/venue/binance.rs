@@ -1,4 +1,4 @@
-//! The adapter for Binance.US spot streams. binance.com uses the same protocol, but has no pairs quoted in USD.
+//! The adapter for the spot markets of Binance.US and binance.com, which have the same protocol.
 //!
 //! Trades are the venue's aggregated trades, one per taker order and price. Their ids are consecutive and REST lists
 //! them by id, so each missing trade is known and can be fetched. A book starts from a REST snapshot, and each update
@@ -27,6 +27,8 @@ use crate::model::{BookLevel, Instrument, PairStatus, Side, Symbol, Trade, Venue
 
 #[derive(Debug, Default)]
 pub struct Binance {
+    /// Whether the venue is binance.com.
+    is_global: bool,
     /// The pairs by their Binance name, such as `BTCUSD`.
     pairs: BTreeMap<String, Instrument>,
     request_count: u64,
@@ -118,6 +120,14 @@ struct Filter {
 }
 
 impl Binance {
+    pub fn global() -> Self {
+        Self { is_global: true, ..Self::default() }
+    }
+
+    fn venue(&self) -> VenueId {
+        if self.is_global { VenueId::BinanceCom } else { VenueId::Binance }
+    }
+
     fn request(&mut self, method: &str, channel: Channel, symbols: &[Symbol]) -> Vec<String> {
         let kind = match channel {
             Channel::Trade => "aggTrade",
@@ -161,11 +171,15 @@ impl Binance {
     }
 }
 
-fn parse_trade(instrument: &Instrument, data: &TradeData<'_>) -> Result<Trade, DecodeError> {
+fn parse_trade(
+    venue: VenueId,
+    instrument: &Instrument,
+    data: &TradeData<'_>,
+) -> Result<Trade, DecodeError> {
     let taker = if data.m { Side::Sell } else { Side::Buy };
     let at_us = data.at_ms.checked_mul(1_000).map(Micros);
     let fields = FieldParser { channel: Channel::Trade, instrument };
-    fields.trade(VenueId::Binance, data.a, (data.p, data.q), Some(taker), at_us)
+    fields.trade(venue, data.a, (data.p, data.q), Some(taker), at_us)
 }
 
 fn parse_levels(
@@ -179,11 +193,11 @@ fn parse_levels(
 
 impl VenueAdapter for Binance {
     fn capabilities(&self) -> Capabilities {
-        spec::capabilities()
+        spec::capabilities(self.venue())
     }
 
     fn new_instance(&self) -> Box<dyn VenueAdapter> {
-        Box::<Self>::default()
+        Box::new(Self { is_global: self.is_global, ..Self::default() })
     }
 
     fn opening_messages(&mut self) -> Vec<String> {
@@ -215,8 +229,11 @@ impl VenueAdapter for Binance {
         match stream.split_once('@').map(|(_, kind)| kind) {
             Some("aggTrade") => {
                 let data: TradeData<'_> = parse_json(Channel::Trade, data.get().as_bytes())?;
-                let trades =
-                    vec![parse_trade(self.find_instrument(Channel::Trade, data.s)?, &data)?];
+                let trades = vec![parse_trade(
+                    self.venue(),
+                    self.find_instrument(Channel::Trade, data.s)?,
+                    &data,
+                )?];
                 self.last_trade_fills =
                     data.l.zip(data.f).and_then(|(l, f)| l.checked_sub(f)?.checked_add(1));
                 out.push(VenueEvent::Trades { snapshot: false, trades });
@@ -238,6 +255,7 @@ impl VenueAdapter for Binance {
             Some(kind) if kind == "bookTicker" || kind.starts_with("kline") => {
                 out.push(VenueEvent::Ignored);
             }
+            None if stream == "!serverShutdown" => out.push(VenueEvent::DisconnectNotice),
             _ => out.push(VenueEvent::Unknown),
         }
         Ok(())
@@ -273,12 +291,16 @@ impl VenueAdapter for Binance {
         let pair = self.find_instrument(Channel::Trade, &binance_pair_name(symbol))?;
         let rows: Vec<&RawValue> = parse_json(Channel::Trade, body)?;
         Ok(TradePage::read(&rows, PAGE_SIZE, |row| {
-            parse_trade(pair, &parse_json(Channel::Trade, row)?)
+            parse_trade(self.venue(), pair, &parse_json(Channel::Trade, row)?)
         }))
     }
 
     fn pairs_path(&self) -> &'static str {
-        "/api/v3/exchangeInfo"
+        match self.is_global {
+            // The permission sets are most of the list.
+            true => "/api/v3/exchangeInfo?showPermissionSets=false",
+            false => "/api/v3/exchangeInfo",
+        }
     }
 
     /// Decodes the list of pairs. The price scale is the full precision that the venue writes, not the tick size.

@@ -109,7 +109,7 @@ impl RestEnvelope<'_> {
     }
 }
 
-const BODY_ERRORS: BodyErrors = BodyErrors {
+pub(crate) const BODY_ERRORS: BodyErrors = BodyErrors {
     read: |body| serde_json::from_slice::<RestEnvelope<'_>>(body).ok()?.error(),
     rate_limits: &["50011 "],
     // An invalid parameter, and an unknown instrument.

@@ -1,6 +1,6 @@
 //! Everything that differs between venues, as one value per venue. Each venue's `spec.rs` has its values.
 
-use super::{VenueAdapter, binance, coinbase, kraken, okx};
+use super::VenueAdapter;
 use crate::candles::{CandleApi, CandleOffer};
 use crate::model::{Symbol, VenueId};
 use crate::tickers::TickerApi;
@@ -45,13 +45,15 @@ pub(crate) struct ConnectionKind {
     pub new_adapter: fn() -> Box<dyn VenueAdapter>,
 }
 
-impl VenueId {
-    pub fn spec(self) -> &'static VenueSpec {
-        match self {
-            Self::Kraken => &kraken::spec::SPEC,
-            Self::Binance => &binance::spec::SPEC,
-            Self::Coinbase => &coinbase::spec::SPEC,
-            Self::Okx => &okx::spec::SPEC,
+macro_rules! venue_specs {
+    ($($variant:ident $code:literal $name:literal $($spec:ident)::+;)*) => {
+        impl VenueId {
+            pub fn spec(self) -> &'static VenueSpec {
+                match self {
+                    $(Self::$variant => &super::$($spec)::+,)*
+                }
+            }
         }
-    }
+    };
 }
+cryptorun_core::with_venues!(venue_specs);

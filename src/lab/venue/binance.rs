@@ -1,4 +1,6 @@
-//! Simulates Binance.US: its combined WebSocket streams and the REST routes that a client needs.
+//! Simulates Binance.US and binance.com: the combined WebSocket streams and the REST routes that a client needs.
+//!
+//! Both have the same routes, so a REST request to binance.com has the parameter `venue=binance.com`.
 
 mod statistics;
 
@@ -11,7 +13,7 @@ use super::rest::{Cost, Params, number_param};
 use super::schedule::SimulatedTrade;
 use super::session::{SessionResult, SimulatorSession};
 use super::shared::{SharedState, SimulatorState};
-use crate::protocol::Exchange::Binance;
+use crate::protocol::Exchange;
 use axum::Router;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
@@ -24,6 +26,7 @@ use std::sync::Arc;
 pub const CONNECTION_LIMIT: Limit = Limit::new("binance connections", 300, 300);
 const MESSAGE_LIMIT: Limit = Limit::new("binance messages", 5, 1);
 const REQUEST_WEIGHT_LIMIT: Limit = Limit::new("binance request weight", 1_200, 60);
+const GLOBAL_WEIGHT_LIMIT: Limit = Limit::new("binance.com request weight", 6_000, 60);
 /// Binance ignores messages that are longer than this.
 const MESSAGE_BYTES_MAX: usize = 4_096;
 const TRADES_MAX: u64 = 1_000;
@@ -104,10 +107,20 @@ pub fn request_cost(path: &str, params: &Params) -> Cost<'static> {
         ("/api/v3/ticker/24hr", _) => statistics::tickers_weight(params),
         _ => 1,
     };
-    (REQUEST_WEIGHT_LIMIT, "", weight)
+    match (exchange_of(params), path) {
+        (Exchange::Binance, _) => (REQUEST_WEIGHT_LIMIT, "", weight),
+        (_, "/api/v3/depth") => (GLOBAL_WEIGHT_LIMIT, "", 5 * weight),
+        (_, "/api/v3/aggTrades") => (GLOBAL_WEIGHT_LIMIT, "", 4),
+        _ => (GLOBAL_WEIGHT_LIMIT, "", 2 * weight),
+    }
 }
 
-async fn pairs(State(shared): State<Arc<SimulatorState>>) -> Response {
+pub fn exchange_of(params: &Params) -> Exchange {
+    let is_global = params.get("venue").is_some_and(|it| it == Exchange::BinanceCom.name());
+    if is_global { Exchange::BinanceCom } else { Exchange::Binance }
+}
+
+async fn pairs(State(shared): SharedState, Query(params): Query<Params>) -> Response {
     let pair = |(pair, listing_status): (Pair, PairListingStatus)| {
         // Binance keeps a delisted pair in its list, with the status `BREAK`.
         let status = match listing_status {
@@ -120,7 +133,8 @@ async fn pairs(State(shared): State<Arc<SimulatorState>>) -> Response {
                 { "filterType": "PRICE_FILTER", "tickSize": format_eight_decimals(1, pair.price_decimals) },
                 { "filterType": "LOT_SIZE", "stepSize": format_eight_decimals(1, pair.qty_decimals) }] })
     };
-    let pairs: Vec<Value> = shared.market(Binance).listing().into_iter().map(pair).collect();
+    let pairs: Vec<Value> =
+        shared.market(exchange_of(&params)).listing().into_iter().map(pair).collect();
     axum::Json(json!({ "timezone": "UTC", "symbols": pairs })).into_response()
 }
 
@@ -128,7 +142,7 @@ async fn depth(State(shared): SharedState, Query(params): Query<Params>) -> Resp
     let Some(index) = named_pair(&shared, &params) else { return invalid_symbol_response() };
     let limit = number_param(&params, "limit").unwrap_or(100).clamp(1, DEPTH_MAX) as usize;
     let SimulatedBookSnapshot { pair, top_levels, step, .. } =
-        shared.market(Binance).snapshot(index, limit);
+        shared.market(exchange_of(&params)).snapshot(index, limit);
     axum::Json(json!({ "lastUpdateId": step, "bids": levels(&pair, &top_levels.bids),
         "asks": levels(&pair, &top_levels.asks) }))
     .into_response()
@@ -136,7 +150,7 @@ async fn depth(State(shared): SharedState, Query(params): Query<Params>) -> Resp
 
 async fn trades(State(shared): SharedState, Query(params): Query<Params>) -> Response {
     let Some(index) = named_pair(&shared, &params) else { return invalid_symbol_response() };
-    let market = shared.market(Binance);
+    let market = shared.market(exchange_of(&params));
     let limit = number_param(&params, "limit").unwrap_or(500).clamp(1, TRADES_MAX);
     let at = |ms: u64| market.first_trade_at(index, ms.saturating_mul(1_000));
     let from_id = number_param(&params, "fromId").map(|id| market.first_trade_from_id(index, id));
@@ -151,7 +165,7 @@ async fn trades(State(shared): SharedState, Query(params): Query<Params>) -> Res
 }
 
 fn named_pair(shared: &SimulatorState, params: &Params) -> Option<usize> {
-    shared.market(Binance).listed(PairName::Joined(params.get("symbol")?))
+    shared.market(exchange_of(params)).listed(PairName::Joined(params.get("symbol")?))
 }
 
 fn invalid_symbol_response() -> Response {

@@ -284,7 +284,9 @@ impl SimulatedMarket {
     fn still_listed(&self, index: usize, numbers: Range<u64>) -> Range<u64> {
         let oldest = match self.exchange {
             Exchange::Kraken => 1,
-            Exchange::Binance | Exchange::Coinbase => self.first_trade_from_id(index, 1),
+            Exchange::Binance | Exchange::BinanceCom | Exchange::Coinbase => {
+                self.first_trade_from_id(index, 1)
+            }
             Exchange::Okx => {
                 let kept = self.first_trade_at(index, self.now_us() - OKX_HISTORY_US);
                 self.first_trade_from_id(index, 1).max(kept)

@@ -1,4 +1,4 @@
-//! Simulates Kraken, Binance, Coinbase and OKX, each with its own market generated from a seed.
+//! Simulates the spot venues, each with its own market generated from a seed, and the funding venues.
 //!
 //! One process has three loopback listeners: WebSocket, REST, and a control port for injecting faults and reading
 //! counters. It implements the venues' protocols and enforces their rate limits.
@@ -16,6 +16,7 @@ mod book;
 mod candles;
 mod coinbase;
 mod control;
+mod funding;
 mod generator;
 mod kraken;
 mod ladder;

@@ -126,7 +126,7 @@ impl MarketShape {
         Duration::from_millis(match (self, exchange) {
             (Self::Uniform { .. }, _) | (_, Exchange::Kraken) => 0,
             (_, Exchange::Coinbase) => 15,
-            (_, Exchange::Binance) => 40,
+            (_, Exchange::Binance | Exchange::BinanceCom) => 40,
             (_, Exchange::Okx) => 120,
         })
     }
@@ -139,7 +139,7 @@ fn realistic_activity(exchange: Exchange, pair: usize) -> Activity {
         // Binance and OKX publish book changes every 100 ms.
         let (changes, trades) = match exchange {
             Exchange::Kraken => [(52, 5), (26, 3)][pair],
-            Exchange::Binance => [(10, 2), (10, 1)][pair],
+            Exchange::Binance | Exchange::BinanceCom => [(10, 2), (10, 1)][pair],
             Exchange::Coinbase => [(20, 8), (15, 4)][pair],
             Exchange::Okx => [(10, 3), (10, 2)][pair],
         };

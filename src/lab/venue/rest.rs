@@ -6,7 +6,7 @@ use super::limits::{Limit, Throttled};
 use super::market::SimulatedMarket;
 use super::shared::SimulatorClient;
 use super::stamp::http_date;
-use super::{SimulatorState, binance, coinbase, kraken, okx};
+use super::{SimulatorState, binance, coinbase, funding, kraken, okx};
 use crate::protocol::{Exchange, RestFault};
 use axum::Router;
 use axum::extract::{Query, Request, State};
@@ -45,6 +45,7 @@ pub fn router(shared: Arc<SimulatorState>) -> Router {
         .merge(guarded(Exchange::Binance, binance::routes()))
         .merge(guarded(Exchange::Coinbase, coinbase::routes()))
         .merge(guarded(Exchange::Okx, okx::routes()))
+        .merge(funding::routes(&shared))
         .fallback(|| async { kraken::rest::error_response("EGeneral:Unknown method") })
         .with_state(shared.clone())
 }
@@ -85,6 +86,8 @@ async fn apply_faults_and_limits(
     request: Request,
     next: Next,
 ) -> Response {
+    let exchange =
+        if exchange == Exchange::Binance { binance::exchange_of(&params) } else { exchange };
     let path = request.uri().path();
     let number = shared.count_request(exchange, path.rsplit('/').next().unwrap_or_default());
     let client = SimulatorClient { name: params.get("client").cloned(), exchange };
@@ -100,7 +103,7 @@ async fn apply_faults_and_limits(
     }
     let cost = match exchange {
         Exchange::Kraken => kraken::rest::request_cost(path, &params),
-        Exchange::Binance => binance::request_cost(path, &params),
+        Exchange::Binance | Exchange::BinanceCom => binance::request_cost(path, &params),
         Exchange::Coinbase => coinbase::REQUEST_COST,
         Exchange::Okx => okx::request_cost(path),
     };
@@ -122,6 +125,9 @@ async fn respond(
 ) -> Response {
     let route = faults::route_of(request.uri().path());
     let active = route.map(|route| shared.rest_faults(exchange, route)).unwrap_or_default();
+    if let Some(body) = active.iter().find_map(|(kind, _)| faults::error_body(*kind, exchange)) {
+        return axum::Json(body).into_response();
+    }
     let lag_of = |kind| active.iter().filter(|it| it.0 == kind).map(|it| it.1).max().unwrap_or(0);
     let age_s = lag_of(RestFault::Cached).div_ceil(1_000_000);
     let all_us = lag_of(RestFault::Late) + lag_of(RestFault::Cached);
@@ -133,7 +139,9 @@ async fn respond(
     let lag = Lag { all_us, frozen_us: lag_of(RestFault::Frozen) };
     let (mut head, body) = LAG.scope(lag, next.run(request)).await.into_parts();
     let mut body = axum::body::to_bytes(body, usize::MAX).await.unwrap_or_default();
-    let changing = active.iter().filter(|it| matches!(it.0, RestFault::Empty | RestFault::Odd));
+    let changing = active
+        .iter()
+        .filter(|it| matches!(it.0, RestFault::Empty | RestFault::Odd | RestFault::FallingCounts));
     for ((kind, _), route) in changing.zip(route.into_iter().cycle()) {
         body = faults::change_rows(&String::from_utf8_lossy(&body), *kind, route, number).into();
     }
@@ -152,14 +160,17 @@ async fn respond(
 fn rejection(exchange: Exchange, throttled: Throttled) -> Response {
     let body = match exchange {
         Exchange::Kraken => return kraken::rest::error_response("EGeneral:Too many requests"),
-        Exchange::Binance => json!({ "code": -1003, "msg": "Too much request weight used." }),
+        Exchange::Binance | Exchange::BinanceCom => {
+            json!({ "code": -1003, "msg": "Too much request weight used." })
+        }
         Exchange::Coinbase => json!({ "message": "Public rate limit exceeded" }),
         Exchange::Okx => json!({ "code": "50011", "msg": "Too Many Requests" }),
     };
-    let status = match throttled.is_ban && exchange == Exchange::Binance {
-        true => StatusCode::IM_A_TEAPOT,
-        false => StatusCode::TOO_MANY_REQUESTS,
-    };
+    let status =
+        match throttled.is_ban && matches!(exchange, Exchange::Binance | Exchange::BinanceCom) {
+            true => StatusCode::IM_A_TEAPOT,
+            false => StatusCode::TOO_MANY_REQUESTS,
+        };
     let seconds = throttled.retry_after.as_millis().div_ceil(1_000).to_string();
     (status, [(RETRY_AFTER, seconds)], axum::Json(body)).into_response()
 }

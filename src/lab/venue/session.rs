@@ -1,6 +1,6 @@
 //! Serves one WebSocket connection: receives requests, and sends acknowledgements and market data.
 //!
-//! The URL path selects the venue: `/stream` is Binance, `/coinbase` is Coinbase, `/okx/…` is OKX, and any other path
+//! The URL path selects the venue: its name, as in `/coinbase` or `/okx/…`, or `/stream` for Binance.US. Any other path
 //! is Kraken. Each venue's module handles its requests. Frame faults are applied per connection, so one client can lose
 //! frames that another receives.
 
@@ -143,7 +143,8 @@ async fn accept(
 fn client_of(request: &Request) -> SimulatorClient {
     let mut query = request.uri().query().unwrap_or_default().split('&');
     let exchange = match request.uri().path() {
-        "/stream" => Exchange::Binance,
+        "/stream" | "/binance" => Exchange::Binance,
+        "/binance.com" => Exchange::BinanceCom,
         "/coinbase" => Exchange::Coinbase,
         "/okx/public" | "/okx/business" => Exchange::Okx,
         _ => Exchange::Kraken,
@@ -163,7 +164,7 @@ fn refusal(shared: &SimulatorState, client: &SimulatorClient) -> Option<StatusCo
     }
     let limit = match client.exchange {
         Exchange::Kraken => kraken::CONNECTION_LIMIT,
-        Exchange::Binance => binance::CONNECTION_LIMIT,
+        Exchange::Binance | Exchange::BinanceCom => binance::CONNECTION_LIMIT,
         Exchange::Coinbase => coinbase::CONNECTION_LIMIT,
         Exchange::Okx => okx::CONNECTION_LIMIT,
     };
@@ -244,7 +245,7 @@ impl SimulatorSession {
     async fn handle_request(&mut self, text: &str) -> SessionResult {
         match self.client.exchange {
             Exchange::Kraken => self.kraken_request(text).await,
-            Exchange::Binance => self.binance_request(text).await,
+            Exchange::Binance | Exchange::BinanceCom => self.binance_request(text).await,
             Exchange::Coinbase => self.coinbase_request(text).await,
             Exchange::Okx => self.okx_request(text).await,
         }
@@ -362,7 +363,7 @@ impl SimulatorSession {
                 let checksum = frame.checksum ^ u32::from(is_bad || is_corrupt);
                 kraken::frames::book(pair, "update", changes, checksum, *at_us)
             }
-            Exchange::Binance => binance::book_frame(
+            Exchange::Binance | Exchange::BinanceCom => binance::book_frame(
                 pair,
                 changes,
                 claimed_before,
@@ -393,7 +394,7 @@ impl SimulatorSession {
         let (pair, trades) = (&self.market.pair(frame.pair_index), &frame.trades);
         let text = match self.client.exchange {
             Exchange::Kraken => kraken::frames::trades(pair, "update", trades),
-            Exchange::Binance => {
+            Exchange::Binance | Exchange::BinanceCom => {
                 for trade in trades {
                     self.send_market_data(
                         VenueChannel::Trade,
@@ -472,7 +473,7 @@ impl SimulatorSession {
         }
         let heartbeat = match self.client.exchange {
             _ if self.stalled() => return Ok(()),
-            Exchange::Binance | Exchange::Okx => return Ok(()), // These venues send no heartbeats.
+            Exchange::Binance | Exchange::BinanceCom | Exchange::Okx => return Ok(()), // These venues send no heartbeats.
             Exchange::Kraken => kraken::frames::HEARTBEAT.to_owned(),
             Exchange::Coinbase => {
                 let at_us = self.catch_up().await?;

@@ -15,7 +15,7 @@ use cryptorun_core::types::symbol::Symbol;
 use cryptorun_platform::clock::{BootTime, Clock};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 /// The maximum number of active timed faults. The oldest is dropped when another is added.
@@ -53,6 +53,8 @@ pub struct SimulatorState {
     /// Timed faults, each with its end time. They also apply to connections that are opened later.
     timed_faults: Mutex<Vec<(VenueFault, BootTime)>>,
     pub counters: Counters,
+    /// Since when OKX has had another funding interval, and its length, in milliseconds.
+    pub funding_interval: OnceLock<(u64, u64)>,
     requests: Mutex<BTreeMap<String, u64>>,
 }
 
@@ -123,6 +125,7 @@ impl SimulatorState {
             connections_total: AtomicU64::new(0),
             timed_faults: Mutex::new(Vec::new()),
             counters: Counters::default(),
+            funding_interval: OnceLock::new(),
             requests: Mutex::default(),
         }
     }
@@ -188,6 +191,16 @@ impl SimulatorState {
         })
     }
 
+    /// Returns the HTTP status with which a funding venue currently rejects all requests.
+    pub fn funding_block_status(&self, name: &str) -> Option<StatusCode> {
+        self.timed_faults().iter().find_map(|(fault, _)| match fault {
+            VenueFault::BlockFunding { venue, status, .. } if venue == name => {
+                StatusCode::from_u16(*status).ok()
+            }
+            _ => None,
+        })
+    }
+
     /// Returns the delay that a fault currently adds to a venue's subscription requests.
     pub fn ack_delay(&self, exchange: Exchange) -> Option<Duration> {
         self.timed_faults().iter().find_map(|(fault, _)| match fault {
@@ -233,9 +246,13 @@ impl SimulatorState {
             VenueFault::AddressLimit { venue, ms } => {
                 self.limits.limit_address(*venue, Duration::from_millis(*ms));
             }
-            VenueFault::LateAcks { ms, .. } | VenueFault::Rest { ms, .. } => {
-                self.add_timed_fault(&fault, *ms)
+            VenueFault::FundingInterval { seconds } => {
+                self.funding_interval
+                    .get_or_init(|| (self.clock.wall().0, u64::from(seconds.get()) * 1_000));
             }
+            VenueFault::LateAcks { ms, .. }
+            | VenueFault::Rest { ms, .. }
+            | VenueFault::BlockFunding { ms, .. } => self.add_timed_fault(&fault, *ms),
             VenueFault::Delay { venue, ms, .. } => {
                 self.add_timed_fault(&fault, *ms);
                 self.market(*venue).relay_fault(fault.clone());

@@ -25,6 +25,9 @@ const FIRST_SHALLOW_RANK: u64 = 6;
 /// When the suspended and delisted pairs stopped trading. It is fixed so that a restart does not change their history.
 pub const HALTED_AT_US: u64 = EPOCH_US + 300 * DAY_US;
 
+/// This pair is listed shortly before that time, so that one day has both a listing and delistings.
+const LISTED_BEFORE_HALT_RANK: u64 = 25;
+
 /// One US dollar, in the unit of the prices below.
 const DOLLAR: i64 = 100_000_000;
 const STABLECOINS: [&str; 5] = ["USDT", "USDC", "DAI", "PYUSD", "TUSD"];
@@ -63,6 +66,10 @@ pub struct PairTraits {
 
 pub fn listing_status(exchange: Exchange, rank: usize) -> PairListingStatus {
     match (rank + 3 * exchange as usize) % 60 {
+        // Its dollar pairs take the place of the ranking's own pairs of USDT.
+        _ if exchange == Exchange::BinanceCom && RANKING[rank].0.symbol.contains("USDT") => {
+            PairListingStatus::Absent
+        }
         _ if rank < FIRST_MISSING_RANK => PairListingStatus::Trading,
         0 => PairListingStatus::Absent,
         1 => PairListingStatus::Delisted,
@@ -76,6 +83,9 @@ pub fn profile(exchange: Exchange, rank: usize, realism: Realism) -> PairProfile
     let has_usdc = realism.quotes && exchange == Exchange::Okx;
     let pair = match has_usdc && pair.quote == "USD" && !STABLECOINS.contains(&pair.base) {
         true => Pair::new(pair.base, "USDC", price),
+        false if exchange == Exchange::BinanceCom && pair.quote == "USD" => {
+            Pair::new(pair.base, "USDT", price)
+        }
         false => pair,
     };
     let (rank, draw) = (rank as u64, name_hash(pair.symbol));
@@ -95,6 +105,7 @@ pub fn profile(exchange: Exchange, rank: usize, realism: Realism) -> PairProfile
         Exchange::Binance => 1,
         Exchange::Coinbase => 16,
         Exchange::Okx => 4,
+        Exchange::BinanceCom => 80,
     };
     let trade_cents = turnover * eighths * trade_ms / (8 * 864_000);
     let is_listed_later = rank >= 40 && rank % 10 == 5;
@@ -103,7 +114,10 @@ pub fn profile(exchange: Exchange, rank: usize, realism: Realism) -> PairProfile
         half_spread_ppm: (2 * rank * (100 + (draw >> 8) % 200) / 100) as i64,
         level_gap_ppm: if rank == 0 { 15 } else { (50_000 / levels) as i64 },
         mean_qty: quantity(&pair, price, trade_cents),
-        listed_at_us: EPOCH_US + u64::from(is_listed_later) * ((draw >> 16) % 450) * DAY_US,
+        listed_at_us: match rank {
+            LISTED_BEFORE_HALT_RANK => HALTED_AT_US - DAY_US / 2,
+            _ => EPOCH_US + u64::from(is_listed_later) * ((draw >> 16) % 450) * DAY_US,
+        },
     };
     PairProfile { pair, activity, listing_status, traits: Some(traits) }
 }

@@ -37,7 +37,7 @@ pub fn read_listing(scope: &Reader, tier: Option<Tier>) -> Option<Listing> {
     if venues.is_empty() {
         venues.insert(VENUES[0].to_owned());
     }
-    let [quotes, liquidity] = ["quotes", "liquidity"].map(|key| {
+    let [quotes, liquidity, funding] = ["quotes", "liquidity", "funding"].map(|key| {
         let is_stored = scope.bool(key).example("true").default(false);
         if is_stored && tier.is_some_and(|tier| tier != Tier::Cold) {
             scope.problem(key, format!("only a cold scope stores {key}; remove this key"), "");
@@ -60,7 +60,7 @@ pub fn read_listing(scope: &Reader, tier: Option<Tier>) -> Option<Listing> {
     }
     let (rule, lookback) = (read_rule(scope, patterns), read_lookback(scope));
     if symbols.is_empty() && rule.is_none() {
-        if given.count() > 0 || quotes || liquidity {
+        if given.count() > 0 || quotes || liquidity || funding {
             scope.problem("symbols", "names no symbol", "[BTC/USD, ETH/USD]");
         }
         return None;
@@ -74,7 +74,7 @@ pub fn read_listing(scope: &Reader, tier: Option<Tier>) -> Option<Listing> {
         );
         scope.problem("exclude", reason, "");
     }
-    Some(Listing { symbols, venues, quotes, rule, lookback, liquidity })
+    Some(Listing { symbols, venues, quotes, rule, lookback, liquidity, funding })
 }
 
 /// Like [`read_listing`], for `worker.yaml`. Rejects the settings that only the cluster's configuration may have.
@@ -84,6 +84,7 @@ pub fn read_named_listing(scope: &Reader, tier: Option<Tier>) -> Option<Listing>
         (listing.rule.is_some(), "symbols", "a pattern"),
         (listing.lookback.is_some(), "lookback", "this key"),
         (listing.liquidity, "liquidity", "this key"),
+        (listing.funding, "funding", "this key"),
     ] {
         if is_set {
             let reason = format!(

@@ -1,10 +1,17 @@
 //! `GET /v1/hot/feeds`: the state of each venue's connections and pairs.
 
-use super::ApiCall;
+use super::{ApiCall, WorkerApi};
 use crate::ingest::feed::{FeedReport, SymbolReport};
+use crate::ingest::funding::FundingVenue;
 use crate::ingest::model::{Source, Symbol, VenueId};
+use crate::tiers::cold::funding_buffer::PollStatus;
+use crate::tiers::handle::ScopeData;
 use axum::Json;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{HotFeed, HotFeedState, SetAsidePair};
+use cryptorun_platform::lock;
+use cryptorun_platform::net::Peer;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub(super) async fn feeds(ApiCall { api, peer }: ApiCall) -> Json<Vec<HotFeed>> {
@@ -37,7 +44,36 @@ pub(super) async fn feeds(ApiCall { api, peer }: ApiCall) -> Json<Vec<HotFeed>> 
             set_aside: set_aside.collect(),
         }
     };
-    Json(api.hot.feeds().map(feed).collect())
+    Json(api.hot.feeds().map(feed).chain(funding_feeds(&api, &peer)).collect())
+}
+
+/// Describes the funding venues that this worker polls for the scopes that the caller may read.
+fn funding_feeds(api: &WorkerApi, peer: &Peer) -> Vec<HotFeed> {
+    let mut polls = BTreeMap::new();
+    for (id, handle) in api.handles.iter() {
+        if let ScopeData::Tables(replica) = &handle.rows
+            && api.scope_for_rows(peer, Some(&id.to_string()), None).is_ok()
+        {
+            polls.extend(lock(&replica.cold.funding.polls).clone());
+        }
+    }
+    let feed = |(venue, poll): (FundingVenue, PollStatus)| HotFeed {
+        region: api.region.clone(),
+        venue: venue.spec().name.to_owned(),
+        state: if poll.has_answered { HotFeedState::Live } else { HotFeedState::Down },
+        why: poll.problem,
+        pairs: poll.contracts,
+        connections: 0,
+        rest_paused: Millis::ZERO,
+        rest_limit: None,
+        proven_in_bulk: 0,
+        ticker_problem: None,
+        unreadable_frames: 0,
+        checksums_passed: 0,
+        checksums_failed: 0,
+        set_aside: Vec::new(),
+    };
+    polls.into_iter().map(feed).collect()
 }
 
 fn feed_state(report: &FeedReport) -> (HotFeedState, Option<String>) {

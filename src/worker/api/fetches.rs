@@ -12,6 +12,8 @@ use cryptorun_archive::fetch::{FetchKind, FetchPlan, FetchRequest, FetchState, F
 use cryptorun_archive::import::batch::format_import_id;
 use cryptorun_archive::imports::{ImportKind, ImportPhase};
 use cryptorun_archive::interval::Interval;
+use cryptorun_core::model::universe::{UniverseFilter, UniverseRule};
+use cryptorun_core::types::pattern::SymbolPattern;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_platform::net::Peer;
 use serde::Deserialize;
@@ -22,6 +24,8 @@ use std::sync::Arc;
 const OPEN_FETCHES_MAX: usize = 16;
 /// The maximum number of symbols in a request, all of which its notes list.
 const SYMBOLS_MAX: usize = 1_000;
+/// The maximum number of pairs that the symbols and patterns select at all venues together.
+const SOURCES_MAX: usize = 12_500;
 /// The first day of 2011, before any of the venues opened. Earlier pages would all be empty.
 const EARLIEST: WallTime = WallTime(1_293_840_000_000);
 /// Fetched trades end this long before the present, because the venues' lists lag behind their streams.
@@ -198,6 +202,12 @@ async fn plan_of(
         return Err(invalid("the request names too many pairs: fetch them in parts".to_owned()));
     }
     let sources = select_sources(api, scope, request).await?;
+    if sources.len() > SOURCES_MAX {
+        return Err(invalid(format!(
+            "the request selects {} pairs, and the limit is {SOURCES_MAX}: fetch them in parts",
+            sources.len()
+        )));
+    }
     sources.iter().try_for_each(|source| {
         ensure_residency(api, scope.sink.scope(), source.venue.as_str(), &source.symbol)
     })?;
@@ -232,6 +242,13 @@ async fn select_sources(
     }
     let mut listed = None;
     for text in &request.symbols {
+        if text.contains('*') {
+            let used = set.current.iter().map(|it| it.venue).filter(|_| venues.is_empty());
+            sources.extend(
+                matches_of(api, scope, text, venues.iter().copied().chain(used).collect()).await?,
+            );
+            continue;
+        }
         let symbol =
             text.parse::<Symbol>().map_err(|error| problem(400, "malformed_symbol", error))?;
         let at = |venue: &VenueId| {
@@ -262,4 +279,49 @@ async fn select_sources(
         sources.extend(found);
     }
     Ok(sources)
+}
+
+/// Returns the pairs that the venues list under a pattern, also delisted ones, except those that must stay elsewhere.
+async fn matches_of(
+    api: &WorkerApi,
+    scope: &FetchScope,
+    text: &str,
+    venues: BTreeSet<VenueId>,
+) -> ApiResult<Vec<Source>> {
+    let pattern =
+        text.parse::<SymbolPattern>().map_err(|error| problem(400, "malformed_symbol", error))?;
+    let (set, mut sources) = (scope.sources.snapshot(), Vec::new());
+    for venue in venues {
+        let unavailable = |error| {
+            problem(503, "unavailable", format!("cannot list the pairs of {venue}: {error}"))
+        };
+        let task = api.session.watch_assignment().borrow().as_ref().and_then(|all| {
+            all.universe_tasks
+                .iter()
+                .find(|it| it.scope.group == scope.sink.scope().group && it.venue == venue.as_str())
+                .cloned()
+        });
+        let rule = UniverseRule { patterns: [pattern.clone()].into(), ..UniverseRule::default() };
+        let filter = UniverseFilter {
+            rule,
+            map: set.symbol_map.of(venue),
+            ..task.map(|it| it.filter).unwrap_or_default()
+        };
+        let is_allowed =
+            |it: &Symbol| ensure_residency(api, scope.sink.scope(), venue.as_str(), it).is_ok();
+        let pairs = api.hot.market(venue).await.map_err(unavailable)?.pairs.into_keys();
+        sources.extend(
+            pairs
+                .filter(|it| filter.admits(it) && is_allowed(it))
+                .map(|symbol| Source { venue, symbol }),
+        );
+    }
+    match sources.is_empty() {
+        true => Err(problem(
+            400,
+            "unknown_symbol",
+            format!("no listed pair matches {pattern}: see `cryptorun hot pairs`"),
+        )),
+        false => Ok(sources),
+    }
 }

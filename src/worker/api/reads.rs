@@ -2,14 +2,16 @@
 
 pub(super) mod breaks;
 pub(super) mod factors;
+pub(super) mod funding;
 pub(super) mod live;
 mod parameters;
 pub(super) mod response;
+pub(super) mod universe;
 pub(super) mod warnings;
 
 use super::{ApiCall, ApiResult, ErrorResponse, Params, WorkerApi, problem};
 use crate::ingest::ids::IdSet;
-use crate::ingest::model::Source;
+use crate::ingest::model::{Source, VenueId};
 use crate::query::QueryError;
 use crate::query::candles::{LiveSource, is_source_selected};
 use crate::query::factors::Memberships;
@@ -92,9 +94,13 @@ pub(super) async fn candles(
     origin.finished_to = reader.finished_to();
     if q.since.is_some() {
         if selection.symbols.is_empty() {
-            origin
-                .warnings
-                .extend(warnings::before_universe(&api.hot, &scopes, &reader, &selection));
+            origin.warnings.extend(warnings::before_universe(
+                &api.hot,
+                &scopes,
+                &reader,
+                &selection,
+                &[],
+            ));
         }
         origin.warnings.extend(warnings::before_history(&reader, interval, &selection));
     }
@@ -147,11 +153,14 @@ pub(super) async fn trades(
     let mut origin = api.data_origin(&scopes, Some(&history), summary);
     let with_candles = api.readable_group_scopes(&peer, q.group.as_deref(), at.is_none())?;
     warnings::add_breaks(&mut origin, api.price_breaks(&with_candles, selection.clone(), at).await);
+    // The ids of Binance's single fills, which users import, are higher than those of its live trades.
     let newest = |source: &Source| {
+        let up_to = Some(api.hot.last_durable_id(source))
+            .filter(|it| *it > TradeId::ZERO && source.venue == VenueId::BinanceCom);
         history
             .ids
             .get(&source.to_string())?
-            .within(&IdSet::span(TradeId::ZERO, TradeId::VENUE_MAX))
+            .within(&IdSet::span(TradeId::ZERO, up_to.unwrap_or(TradeId::VENUE_MAX)))
             .last()
     };
     let followed = scopes.main.sources.current();

@@ -80,6 +80,8 @@ pub(super) fn route_table() -> Vec<Route> {
         GET get "/v1/data/factors" Reader Some(Warm) => reads::factors::factors;
         GET get "/v1/data/breaks" Reader None => reads::breaks::breaks;
         GET get "/v1/data/trades" Reader Some(Cold) => reads::trades;
+        GET get "/v1/data/funding" Reader Some(Cold) => reads::funding::funding;
+        GET get "/v1/data/universe" Reader Some(Warm) => reads::universe::universe;
         GET get "/v1/data/stream" Reader None => reads::live::stream;
         GET get "/v1/data/coverage" Reader None => data::coverage;
         GET get "/v1/data/checks" Reader None => data::checks;

@@ -195,6 +195,9 @@ impl Worker {
         let hot = HotTier::open(hot, &log)?;
         hot.follow_scopes();
 
+        let funding = settings.funding_venues.iter().filter_map(|it| venues.open_funding(it));
+        let funding: Result<Vec<_>, _> = funding.map(|it| it.map(Arc::new)).collect();
+        let funding = funding.map_err(|error| WorkerError::Venue(error.to_string()))?;
         let mut scopes = Scopes::default();
         for ((id, (sink, store)), sources) in opened.iter().zip(sources.values()) {
             let context = TierContext {
@@ -209,6 +212,7 @@ impl Worker {
                 log: &log,
                 hot: &hot,
                 history: &history,
+                funding: &funding,
                 status: watch::Sender::default(),
                 results: CheckResults::new(id.clone(), region.clone(), metrics.clone()),
             };

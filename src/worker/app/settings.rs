@@ -10,8 +10,9 @@ pub use replication::ReplicationSettings;
 pub use scopes::{DeclaredScope, ScopeSettings};
 
 use crate::app::backup::BackupSettings;
+use crate::ingest::funding::FundingVenue;
 use crate::ingest::model::VenueId;
-use crate::ingest::settings::VenueSettings;
+use crate::ingest::settings::{FundingSettings, VenueSettings};
 use crate::storage::event_log;
 use crate::tiers::cold::bucket::BucketSettings;
 use crate::tiers::fanout::Fanout;
@@ -81,6 +82,7 @@ pub struct WorkerSettings {
     declared_symbol_maps: SymbolMaps,
     /// Every venue's settings from `worker.yaml`, without symbols.
     pub(crate) all_venues: Vec<VenueSettings>,
+    pub(crate) funding_venues: Vec<FundingSettings>,
     /// The scopes to serve; see [`WorkerSettings::assigned`].
     pub scopes: BTreeMap<ScopeId, ScopeSettings>,
     /// The venues that `scopes` list, each with its current symbols.
@@ -206,7 +208,7 @@ fn parse_settings(r: &Reader, base: &Path) -> Option<WorkerSettings> {
 
     let declared_scopes = scopes::read(r);
     let declared_symbol_maps = read_symbol_maps(&r.map("venues"));
-    let all_venues = venues(r);
+    let (all_venues, funding_venues) = (venues(r), funding_venues(r));
     let interval = |of: &Reader, key: &str, example: &str, max: Duration, problem: &'static str| {
         let fits = move |every: &Duration| (INTERVAL_MIN..=max).contains(every);
         let field = of.duration(key).example(example);
@@ -280,6 +282,7 @@ fn parse_settings(r: &Reader, base: &Path) -> Option<WorkerSettings> {
         declared_scopes,
         declared_symbol_maps,
         all_venues,
+        funding_venues,
         scopes: BTreeMap::new(),
         venues: Vec::new(),
         symbol_map: Arc::default(),
@@ -304,16 +307,13 @@ fn parse_settings(r: &Reader, base: &Path) -> Option<WorkerSettings> {
 }
 
 fn venues(r: &Reader) -> Vec<VenueSettings> {
-    let all = r.map("venues");
+    let (all, samples_books) =
+        (r.map("venues"), r.bool("sample_books").example("true").default(false));
     let of = |venue: VenueId| {
         let (asked, mut settings) = (all.map(venue.as_str()), VenueSettings::of(venue));
-        let url = |key: &str, default: &str| {
-            let field = asked.string(key).example(default);
-            let field = field.check(|url| Endpoint::of(url).err().map(|error| error.to_string()));
-            field.default(default.to_owned())
-        };
-        settings.ws_url = url("ws", &settings.ws_url);
-        settings.rest_url = url("rest", &settings.rest_url);
+        settings.ws_url = parse_url(&asked, "ws", &settings.ws_url);
+        settings.rest_url = parse_url(&asked, "rest", &settings.rest_url);
+        settings.samples_books = samples_books;
         settings.connects = asked.bool("enabled").example("true").default(true);
         settings.processes_sharing_ip = parse_client_count(&asked);
         if !venue.spec().book_depths.is_empty() {
@@ -322,6 +322,25 @@ fn venues(r: &Reader) -> Vec<VenueSettings> {
         settings
     };
     VenueId::ALL.into_iter().map(of).collect()
+}
+
+/// Returns the funding venues that are enabled.
+fn funding_venues(r: &Reader) -> Vec<FundingSettings> {
+    let of = |venue: FundingVenue| {
+        let asked = r.map("venues").map(venue.spec().name);
+        let (rest_url, processes_sharing_ip) =
+            (parse_url(&asked, "rest", venue.spec().rest_url), parse_client_count(&asked));
+        let is_enabled = asked.bool("enabled").example("true").default(true);
+        is_enabled.then_some(FundingSettings { venue, rest_url, processes_sharing_ip })
+    };
+    FundingVenue::ALL.into_iter().filter_map(of).collect()
+}
+
+fn parse_url(venue: &Reader, key: &str, default: &str) -> String {
+    let field = venue.string(key).example(default);
+    field
+        .check(|url| Endpoint::of(url).err().map(|error| error.to_string()))
+        .default(default.to_owned())
 }
 
 /// The maximum number of clients that may share a venue's rate limit. Each client gets only its share of the allowed

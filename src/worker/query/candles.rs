@@ -234,15 +234,15 @@ impl CandleReader {
 
     /// Returns a time before which a source has no candle of `interval`.
     pub fn first_time(&self, source: SourceView<'_>, interval: Interval) -> Option<Micros> {
-        let tables = self.history.as_ref().filter(|it| it.ids.contains_key(&source.name()));
         let external =
             source.timeline.external().and_then(|it| it.minutes(None, interval)?.first());
-        let firsts = [
-            source.live.map(|it| it.first_us),
-            tables.and_then(|it| it.first_us),
-            external.map(|minute| minute.start()),
-        ];
-        firsts.into_iter().flatten().min()
+        self.first_trade_time(source).into_iter().chain(external.map(|minute| minute.start())).min()
+    }
+
+    /// Returns a time before which a source has no candle that was computed from trades.
+    pub(super) fn first_trade_time(&self, source: SourceView<'_>) -> Option<Micros> {
+        let tables = self.history.as_ref().filter(|it| it.ids.contains_key(&source.name()));
+        source.live.map(|it| it.first_us).into_iter().chain(tables.and_then(|it| it.first_us)).min()
     }
 
     /// Returns the one-minute candles in `span`, and the last one before it in that hour. They come straight from the warm

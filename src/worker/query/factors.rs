@@ -2,10 +2,12 @@
 
 pub mod breaks;
 mod fine;
+pub mod funding;
 mod inputs;
 mod known_at;
 mod membership;
 pub mod past;
+pub mod replay;
 mod windows;
 
 pub use membership::Memberships;
@@ -115,12 +117,13 @@ impl Factors {
     fn new(
         mut row: FactorRow,
         source: SourceView<'_>,
-        Standing { status, in_universe }: Standing,
+        Standing { status, in_universe, is_reconstructed }: Standing,
         is_traded: bool,
         proven_to: WallTime,
     ) -> Self {
         row.complete &= is_traded;
-        (row.status, row.in_universe) = (status.to_owned(), in_universe);
+        (row.status, row.in_universe, row.reconstructed) =
+            (status.to_owned(), in_universe, is_reconstructed);
         row.current = Some(is_traded && in_universe != Some(false));
         Self {
             row,

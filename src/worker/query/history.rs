@@ -12,20 +12,21 @@ use crate::tiers::cold::versions::SourceChanges;
 use crate::tiers::cold::versions::{
     BreakDecisions, IMPORTED_MINUTES, IdsBySource, VersionEntry, VersionStore,
 };
-use crate::tiers::cold::{CANDLES, EXTERNAL, INTERVALS, TRADES};
+use crate::tiers::cold::{CANDLES, EXTERNAL, INTERVALS, OPEN_INTEREST, RATES, TRADES};
 use cryptorun_archive::delta::version::DataFile;
 use cryptorun_archive::file::FileError;
 use cryptorun_archive::file::input::InputFile;
 use cryptorun_archive::file::scan::{Scanner, Selection};
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::tables::candles::TableCandle;
-use cryptorun_archive::tables::external;
+use cryptorun_archive::tables::external::{self, DailyRanges};
+use cryptorun_archive::tables::funding::{self, FundingRow, FundingSeries};
 use cryptorun_archive::tables::liquidity::{self, Liquidity};
 use cryptorun_archive::{RecordBatch, export, series};
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -77,12 +78,14 @@ impl TableSnapshot {
         cold.ensure_allowed().map_err(FileError::from)?;
         cold.versions.run_query_blocking(|store| {
             let mut versions = BTreeMap::new();
-            for table in [TRADES, CANDLES, INTERVALS, EXTERNAL, liquidity::TABLE] {
+            for table in
+                [TRADES, CANDLES, INTERVALS, EXTERNAL, liquidity::TABLE, RATES, OPEN_INTEREST]
+            {
                 let Some(mut last) = store.last_up_to_seq(table, replicated_seq)? else { continue };
                 if let Some(at) = at {
                     let since = store.retained_range(&last, last.version.at)?.since;
                     // Most scopes get the other tables later than their first trades.
-                    let is_new = [EXTERNAL, liquidity::TABLE].contains(&table)
+                    let is_new = ![TRADES, CANDLES, INTERVALS].contains(&table)
                         && versions.contains_key(TRADES);
                     if at < since && !is_new {
                         return Err(QueryError::Expired(since));
@@ -188,6 +191,19 @@ impl TableSnapshot {
         Ok(candles)
     }
 
+    /// Returns the daily price ranges of the selected candles that were fetched or imported.
+    pub fn external_price_ranges(&self, selection: &Selection) -> Result<DailyRanges, QueryError> {
+        let mut ranges = DailyRanges::new();
+        for file in self.files(EXTERNAL, selection)? {
+            external::add_price_ranges(
+                self.cold.folder.open_file(EXTERNAL, &file)?,
+                selection,
+                &mut ranges,
+            )?;
+        }
+        Ok(ranges)
+    }
+
     /// Returns the stored samples of spread and depth, each with its source.
     pub fn liquidity(&self, selection: &Selection) -> Result<Vec<(String, Liquidity)>, QueryError> {
         let mut samples = Vec::new();
@@ -196,6 +212,33 @@ impl TableSnapshot {
             samples.extend(liquidity::read(file, selection)?);
         }
         Ok(samples)
+    }
+
+    /// Passes each selected row of a funding table to `visit`, file by file.
+    pub fn funding(
+        &self,
+        series: FundingSeries,
+        selection: &Selection,
+        visit: &mut dyn FnMut(FundingRow),
+    ) -> Result<(), QueryError> {
+        for file in self.files(series.table(), selection)? {
+            funding::read(
+                series,
+                self.cold.folder.open_file(series.table(), &file)?,
+                selection,
+                visit,
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Returns the starts of the days on which a table may have selected rows.
+    pub fn days(&self, table: &str, selection: &Selection) -> Result<BTreeSet<Micros>, QueryError> {
+        Ok(self
+            .files(table, selection)?
+            .iter()
+            .map(|it| Interval::Day.floor(it.first_us))
+            .collect())
     }
 
     pub fn trades(&self, selection: Selection) -> Result<TradeBatches, QueryError> {

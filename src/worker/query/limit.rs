@@ -11,6 +11,7 @@ use cryptorun_archive::series::IntervalCandle;
 use cryptorun_archive::tables::candles::TableCandle;
 use cryptorun_core::types::market_time::Micros;
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
 /// The number of windows in which the candle before a response is sought before days are read instead.
 const NEAR_WINDOWS: u32 = 2;
@@ -75,7 +76,9 @@ impl CandleChunks {
             read_ahead.push_back(rows);
         }
         let rest = match choice.limit {
-            RowLimit::All => windows.clone().with_longer_candles(),
+            RowLimit::All => {
+                windows.clone().after_external(reader, &mut steps)?.with_longer_candles()
+            }
             RowLimit::First(_) | RowLimit::Last(_) => windows.clone(),
         };
         rest.add_to(reader, &mut steps)?;
@@ -209,6 +212,27 @@ impl Windows {
             steps.add(&rows);
         }
         Ok(())
+    }
+
+    /// Adds the time before any trade to `steps`, and skips it. Its candles are all fetched or imported, so no table
+    /// has their sums, and only their price ranges are read.
+    fn after_external(
+        mut self,
+        reader: &CandleReader,
+        steps: &mut LargeSteps,
+    ) -> Result<Self, QueryError> {
+        let sources = Selection::of_sources(self.remaining_by_source.keys());
+        let first_trades = reader.sources(&sources).filter_map(|it| reader.first_trade_time(it));
+        let Range { start, end } = self.selection.times;
+        let times = start..first_trades.min().map_or(end, |it| Interval::Day.floor(it).min(end));
+        let has_rows = !times.is_empty() && !self.remaining_by_source.is_empty();
+        if let Some(history) = reader.history.as_ref().filter(|_| has_rows) {
+            let mut days = history.external_price_ranges(&sources.during(times.clone()))?;
+            days.retain(|(source, _), _| self.remaining_by_source.contains_key(source));
+            steps.add_days(days, &times);
+            self.selection.times.start = times.end;
+        }
+        Ok(self)
     }
 
     /// Changes to an interval that shows the same large steps in fewer rows.

@@ -137,7 +137,10 @@ impl CandleReader {
                     let own = source.rows_in(&found, |it| it).iter();
                     let own = own.filter(|it| it.origin == *origin && times.contains(&it.open_us));
                     let served = |it| external_candle(interval, it);
-                    rows.extend(series::sums(interval, own).map(served));
+                    match stored == interval {
+                        true => rows.extend(own.cloned().map(served)),
+                        false => rows.extend(series::sums(interval, own).map(served)),
+                    }
                 }
                 rest = later;
             }

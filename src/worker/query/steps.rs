@@ -12,6 +12,8 @@ use cryptorun_archive::breaks::PriceBreak;
 use cryptorun_archive::factors::WINDOW_HOURS;
 use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::series::IntervalCandle;
+use cryptorun_archive::tables::candles::TableCandle;
+use cryptorun_archive::tables::external::DailyRanges;
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::is_large_step;
 use std::collections::{BTreeMap, VecDeque};
@@ -24,8 +26,8 @@ pub struct LargeSteps(BTreeMap<String, SourceSteps>);
 struct SourceSteps {
     /// From the end of the candle before the response to the end of the last one added.
     times: Range<Micros>,
-    /// The start and the close of the last candle.
-    last: (Micros, i128),
+    /// The start of the last candle, and the bounds of its close.
+    last: (Micros, [i128; 2]),
     /// From the candle before the first large step to the candle of the last.
     suspicious: Option<Range<Micros>>,
 }
@@ -48,6 +50,17 @@ impl LargeSteps {
             let first = || SourceSteps::new(&own[0], own[0].candle.open_us);
             let steps = self.0.entry(own[0].candle.source()).or_insert_with(first);
             own.iter().for_each(|it| steps.add(it));
+        }
+    }
+
+    /// Adds days of which only the price ranges are known, and which lie within `times`. That finds every large step
+    /// of their candles, and perhaps more.
+    pub fn add_days(&mut self, days: DailyRanges, times: &Range<Micros>) {
+        for ((source, day), range) in days {
+            let (start, end) = (day.max(times.start), (day + Micros::days(1)).min(times.end));
+            let first =
+                || SourceSteps { times: start..start, last: (start, range), suspicious: None };
+            self.0.entry(source).or_insert_with(first).add_prices(start..end, [range; 3]);
         }
     }
 
@@ -91,16 +104,24 @@ impl LargeSteps {
 impl SourceSteps {
     fn new(IntervalCandle { candle, .. }: &IntervalCandle, from_us: Micros) -> Self {
         let price = if from_us == candle.open_us { candle.open } else { candle.close };
-        Self { times: from_us..from_us, last: (candle.open_us, price), suspicious: None }
+        Self { times: from_us..from_us, last: (candle.open_us, [price; 2]), suspicious: None }
     }
 
     fn add(&mut self, row: &IntervalCandle) {
-        let ((last_us, close), candle, end_us) = (self.last, &row.candle, row.times_us().end);
-        if is_large_step(close, candle.open) || is_large_step(candle.low, candle.high) {
-            let times = last_us.min(candle.open_us)..end_us;
-            self.suspicious = Some(enclosing(self.suspicious.take(), times));
+        let TableCandle { open, low, high, close, .. } = row.candle;
+        self.add_prices(row.times_us(), [[open; 2], [low, high], [close; 2]]);
+    }
+
+    /// Takes the lower and upper bounds of a span's first price, of all its prices, and of its last price.
+    fn add_prices(&mut self, times: Range<Micros>, [open, all, close]: [[i128; 2]; 3]) {
+        let (last_us, before) = self.last;
+        if is_large_step(before[0].min(open[0]), before[1].max(open[1]))
+            || is_large_step(all[0], all[1])
+        {
+            self.suspicious =
+                Some(enclosing(self.suspicious.take(), last_us.min(times.start)..times.end));
         }
-        (self.last, self.times.end) = ((candle.open_us, candle.close), self.times.end.max(end_us));
+        (self.last, self.times.end) = ((times.start, close), self.times.end.max(times.end));
     }
 }
 

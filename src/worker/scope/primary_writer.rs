@@ -145,16 +145,12 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
                     if !self.write_awaited_rows().await? {
                         // The batches of a minute end just after the next one closes, which then replaces the last.
                         next_batch_at = Instant::now() + interval + interval / 20;
-                        self.write_next_batch().await?;
+                        self.write_scheduled_batch().await?;
                     }
                 }
                 () = sleep_until(next_batch_at) => {
                     next_batch_at = Instant::now() + interval;
-                    self.write_next_batch().await?;
-                    self.run_maintenance().await?;
-                    if self.context.status.send_if_modified(|it| it.write_failure.take().is_some()) {
-                        tracing::info!(%scope, "writing works again");
-                    }
+                    self.write_scheduled_batch().await?;
                 }
                 () = import_waiting.notified(), if self.drain_state.is_none() => {
                     let Some(maintenance) = self.tier.maintenance() else { continue };
@@ -261,6 +257,16 @@ impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
         let last_merge = Some(ReconcileResult { order: order.id, end });
         self.context.status.send_modify(|status| status.last_merge = last_merge);
         self.context.session.renew_now();
+        Ok(())
+    }
+
+    /// Writes a whole batch and any maintenance, which shows that an earlier failure to write has ended.
+    async fn write_scheduled_batch(&mut self) -> Result<(), TierError> {
+        self.write_next_batch().await?;
+        self.run_maintenance().await?;
+        if self.context.status.send_if_modified(|it| it.write_failure.take().is_some()) {
+            tracing::info!(scope = %self.context.sink.scope(), "writing works again");
+        }
         Ok(())
     }
 

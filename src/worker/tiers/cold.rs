@@ -23,6 +23,8 @@ pub mod errors;
 pub mod fetch;
 mod fetch_claims;
 pub mod folder;
+mod funding;
+pub mod funding_buffer;
 pub mod import;
 pub mod incoming;
 pub mod lost_files;
@@ -50,6 +52,7 @@ use crate::storage::fenced_log::fence::Sink;
 use cryptorun_archive::file::SCALE;
 pub use cryptorun_archive::tables::candles::TABLE as CANDLES;
 pub use cryptorun_archive::tables::external::TABLE as EXTERNAL;
+pub use cryptorun_archive::tables::funding::{OPEN_INTEREST, RATES};
 pub use cryptorun_archive::tables::intervals::TABLE as INTERVALS;
 pub use cryptorun_archive::tables::liquidity::TABLE as LIQUIDITY;
 pub use cryptorun_archive::tables::quotes::TABLE as QUOTES;
@@ -64,9 +67,11 @@ pub const CHECKPOINT_INTERVAL: u64 = 32;
 pub const RETAINED_CHECKPOINT_INTERVAL: u64 = 16 * CHECKPOINT_INTERVAL;
 
 /// All tables that the holder of a cold scope's lease may write.
-const TABLES: [&str; 7] = [TRADES, CANDLES, INTERVALS, EXTERNAL, QUOTES, LIQUIDITY, TRADES_CSV];
+const TABLES: [&str; 9] =
+    [TRADES, CANDLES, INTERVALS, EXTERNAL, QUOTES, LIQUIDITY, RATES, OPEN_INTEREST, TRADES_CSV];
 /// The tables whose files are compacted and expire.
-const PARQUET_TABLES: [&str; 6] = [TRADES, CANDLES, INTERVALS, EXTERNAL, QUOTES, LIQUIDITY];
+const PARQUET_TABLES: [&str; 8] =
+    [TRADES, CANDLES, INTERVALS, EXTERNAL, QUOTES, LIQUIDITY, RATES, OPEN_INTEREST];
 
 /// Returns the sequence number of the last record that a second region also has. If the scope has only one member,
 /// returns that of the last local record.

@@ -1,6 +1,7 @@
 //! The inputs and outputs of the functions that assemble a tier for a scope.
 
 use super::sources::ScopeSources;
+use crate::ingest::funding::FundingClient;
 use crate::ingest::history::TradeHistory;
 use crate::replication::follower::BlobCopier;
 use crate::replication::peers::Regions;
@@ -55,6 +56,7 @@ pub(crate) struct TierContext<'a> {
     pub hot: &'a Arc<HotTier>,
     /// The REST APIs of all enabled venues, also of those that no scope lists.
     pub history: &'a Arc<dyn TradeHistory>,
+    pub funding: &'a [Arc<FundingClient>],
     pub status: watch::Sender<ScopeWorkerStatus>,
     pub results: Arc<CheckResults>,
 }

@@ -31,6 +31,21 @@ impl SymbolMap {
         all
     }
 
+    /// Returns the entries of one venue.
+    pub fn of(&self, venue: VenueId) -> BTreeMap<String, String> {
+        let pairs = self
+            .pairs
+            .iter()
+            .filter(|it| it.0.venue == venue)
+            .map(|(from, to)| (from.symbol.to_string(), to.to_string()));
+        let quotes = self
+            .quote_currencies
+            .iter()
+            .filter(|it| it.0.0 == venue)
+            .map(|((_, from), to)| (from.clone(), to.clone()));
+        pairs.chain(quotes).collect()
+    }
+
     /// Returns the source that serves a symbol at a venue. A mapping for the whole pair takes precedence over a mapping
     /// for its quote currency.
     pub fn resolve(&self, requested: Source) -> Source {

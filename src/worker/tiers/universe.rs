@@ -4,6 +4,8 @@
 
 mod selection;
 
+pub use selection::apply_rule;
+
 use super::context::TierContext;
 use crate::ingest::history::TradeHistory;
 use crate::ingest::model::{Symbol, VenueId};

@@ -4,11 +4,12 @@ mod memory;
 
 use crate::ingest::connections::Connections;
 use crate::ingest::feed::FeedEvent;
+use crate::ingest::funding::FundingClient;
 use crate::ingest::history::TradeHistory;
 use crate::ingest::overload::Overload;
 use crate::ingest::sequence::ResumePoints;
 use crate::ingest::session::{Feed, READ_EVERY};
-use crate::ingest::settings::VenueSettings;
+use crate::ingest::settings::{FundingSettings, VenueSettings};
 use crate::supervisor::Job;
 use cryptorun_platform::Platform;
 use cryptorun_platform::dial::{Dial, TcpDial, UrlError};
@@ -33,6 +34,11 @@ pub trait Venues: Send + Sync + 'static {
         resume: &ResumePoints,
         events: mpsc::Sender<FeedEvent>,
     ) -> Result<OpenedVenue, UrlError>;
+
+    /// Returns a client of a funding venue, or `None` where there are no such venues.
+    fn open_funding(&self, _settings: &FundingSettings) -> Option<Result<FundingClient, UrlError>> {
+        None
+    }
 }
 
 pub struct OpenedVenue {
@@ -69,6 +75,17 @@ impl NetworkVenues {
 }
 
 impl Venues for NetworkVenues {
+    fn open_funding(&self, settings: &FundingSettings) -> Option<Result<FundingClient, UrlError>> {
+        let (clock, web) = (self.platform.clock.clone(), self.web.clone());
+        Some(FundingClient::new(
+            settings.venue,
+            clock,
+            web,
+            &settings.rest_url,
+            settings.processes_sharing_ip,
+        ))
+    }
+
     fn open(
         &self,
         settings: &VenueSettings,

@@ -264,7 +264,8 @@ fn wrong_prices() -> Fault {
 /// faults of a round affect different venues or pairs, and raise different alerts.
 fn venue_rounds() -> Vec<Vec<Fault>> {
     use PairFault::{BadBook, BadRow, Delist, Refuse, RestartIds, SilentTrades, Suspend, TickSize};
-    let at_all = |symbol, kind, ms| Exchange::ALL.map(|venue| pair_fault(venue, symbol, kind, ms));
+    let at_all =
+        |symbol, kind, ms| Exchange::OF_DEMO.map(|venue| pair_fault(venue, symbol, kind, ms));
     let skips = [(Coinbase, 1), (Okx, 150), (Kraken, 1_500), (Binance, 1_500)]
         .map(|(venue, ids)| VenueFault::SkipIds { venue, symbol: "BTC/USD".into(), ids });
     let then_reconnect = |fault| {
@@ -281,7 +282,7 @@ fn venue_rounds() -> Vec<Vec<Fault>> {
     };
     let stall = VenueFault::Stall { ms: LONG_FAULT_MS, client: Some("us-west-2/kraken".into()) };
     let tick_size = Fault::at_venue("tick size", at_all("ETH/USD", TickSize, SHORT_FAULT_MS / 2));
-    let tick_size = Exchange::ALL
+    let tick_size = Exchange::OF_DEMO
         .into_iter()
         .fold(tick_size, |it, venue| it.allowing_stale(venue, Some("ETH/USD")));
     let refuse = then_reconnect(pair_fault(Kraken, "ETH/USD", Refuse, LONG_FAULT_MS));

@@ -29,8 +29,8 @@ pub async fn run(arguments: &Arguments) -> Result {
     run_case(&config, "many pairs", arguments, async |world| {
         // Force a reconnect, which makes each worker queue a request to the venue for every pair without recent trades.
         world.venue.inject_fault(&VenueFault::Disconnect { client: None }).await?;
-        let took = join_all(Exchange::ALL.map(|it| repair_time(world, it))).await;
-        for (exchange, took) in Exchange::ALL.into_iter().zip(took) {
+        let took = join_all(Exchange::OF_DEMO.map(|it| repair_time(world, it))).await;
+        for (exchange, took) in Exchange::OF_DEMO.into_iter().zip(took) {
             let name = format!("a gap at {} is repaired within {REPAIRED_WITHIN}", exchange.name());
             let took = took?;
             check(&name, took <= REPAIRED_WITHIN, format!("after {took}, with {PAIRS} pairs"));

@@ -145,7 +145,8 @@ async fn serve_connection(replay: Arc<Replay>, stream: TcpStream) -> Option<()> 
         Ok(response)
     };
     let mut socket = tokio_tungstenite::accept_hdr_async(stream, read_uri).await.ok()?;
-    let exchange = Exchange::ALL.into_iter().find(|it| uri.path()[1..].starts_with(it.name()))?;
+    let exchange =
+        Exchange::OF_DEMO.into_iter().find(|it| uri.path()[1..].starts_with(it.name()))?;
     let mut subscriber = Subscriber {
         replay: &replay,
         recording: replay.recording(exchange)?,
@@ -223,7 +224,7 @@ impl Subscriber<'_> {
         match self.recording.exchange {
             Kraken => self.outgoing.push(json!({ "channel": "heartbeat" }).to_string()),
             Coinbase => self.push_coinbase_frame("heartbeats", "{}", now),
-            Binance | Okx => {}
+            Binance | Exchange::BinanceCom | Okx => {}
         }
     }
 
@@ -250,7 +251,7 @@ impl Subscriber<'_> {
                     );
                 }
             }
-            Binance => {
+            Binance | Exchange::BinanceCom => {
                 for (pair, kind) in items(params).filter_map(|it| text(it).split_once('@')) {
                     let is_book = kind != "aggTrade";
                     self.set_subscription(is_book, &pair.to_uppercase(), method == "SUBSCRIBE");

@@ -48,7 +48,7 @@ impl Timeliness {
         let path = format!("/v1/data/candles?interval=1m&since={start}&until={end}");
         let reads = world.lab.sites.iter().map(|site| world.get::<DataCandles>(site, &path));
         let responses = try_join_all(reads).await?;
-        for venue in Exchange::ALL.map(Exchange::name) {
+        for venue in Exchange::OF_DEMO.map(Exchange::name) {
             for symbol in world.options.symbols() {
                 let trades =
                     world.venue.listed_trades((venue, symbol), &minute).await?.len() as u64;

@@ -185,7 +185,7 @@ fn check_spans(changes: &[ExpectedChange], rows: &[UniverseRow], begun: WallTime
         let in_time = |at: WallTime| at >= change.at && at.since(change.at) <= FOLLOWED_WITHIN;
         for (scope, venue) in [warm_scope(), cold_scope()]
             .iter()
-            .flat_map(|it| Exchange::ALL.map(|venue| (it, venue)))
+            .flat_map(|it| Exchange::OF_DEMO.map(|venue| (it, venue)))
         {
             let key = (scope, venue.name(), change.symbol.as_str());
             let is_of_pair = |row: &&UniverseRow| {

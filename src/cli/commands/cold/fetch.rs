@@ -13,7 +13,7 @@ use cryptorun_archive::fetch::{FetchKind, FetchRequest, FetchState, FetchStatus,
 use cryptorun_archive::import::batch::{format_import_id, parse_import_id};
 use cryptorun_archive::interval::Interval;
 use cryptorun_core::model::scope::ScopeId;
-use cryptorun_core::types::symbol::Symbol;
+use cryptorun_core::types::pattern::SymbolPattern;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_platform::random::{OsRandom, Random};
 use cryptorun_view::args::parse_time_or_age;
@@ -42,9 +42,9 @@ pub struct Fetch {
     /// End of the time range, exclusive [default: now]
     #[arg(long, value_name = "TIME", value_parser = parse_time_or_age, conflicts_with_all = OTHER_ACTIONS)]
     until: Option<WallTime>,
-    /// Pairs, separated by commas [default: those that the scope follows]
+    /// Pairs or patterns such as '*/USD', separated by commas [default: those that the scope follows]
     #[arg(long = "symbol", alias = "symbols", value_name = "PAIR", value_delimiter = ',', conflicts_with_all = OTHER_ACTIONS)]
-    symbols: Vec<Symbol>,
+    symbols: Vec<SymbolPattern>,
     /// Venues, separated by commas [default: those of the scope]
     #[arg(long = "venue", alias = "venues", value_name = "VENUE", value_delimiter = ',', conflicts_with_all = OTHER_ACTIONS)]
     venues: Vec<String>,
@@ -139,7 +139,7 @@ fn request_of(args: &Fetch) -> FetchRequest {
         },
         since: args.since,
         until: args.until,
-        symbols: args.symbols.iter().map(Symbol::to_string).collect(),
+        symbols: args.symbols.iter().map(SymbolPattern::to_string).collect(),
         venues: args.venues.clone(),
         interval: args.interval.map(|it| it.to_string()),
         dry_run: args.dry_run,

@@ -51,7 +51,7 @@ pub struct Scan {
     /// Also show the rows that are not current, below the ranked ones; JSON and CSV always have them
     #[arg(long)]
     all: bool,
-    /// Factor to rank by: 5m, 15m, 1h, 4h, 12h, 24h, 7d, price, rsi, atr, vwap, rvol, rvol_15m, rvol_1h, turnover, spread, depth, depth_1, depth_0_5, last_trade, or a numeric field of -o json
+    /// Factor to rank by: 5m, 15m, 1h, 4h, 12h, 24h, 7d, price, rsi, atr, vwap, rvol, rvol_15m, rvol_1h, turnover, spread, depth, depth_1, depth_0_5, funding, funding_z, oi_24h, last_trade, or a numeric field of -o json
     #[arg(long, value_name = "FACTOR", default_value = "24h", value_parser = columns::parse_sort)]
     sort: String,
     /// Highest first, lowest first, or largest absolute value first [default: asc for a spread, otherwise desc]

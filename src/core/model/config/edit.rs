@@ -418,6 +418,7 @@ fn listing_lines(place: &str, was: Option<&Listing>, becomes: Option<&Listing>) 
             ("lookback", listing.and_then(|it| it.lookback).map(format_duration)),
             ("quotes", Some(listing.is_some_and(|it| it.quotes).to_string())),
             ("liquidity", Some(listing.is_some_and(|it| it.liquidity).to_string())),
+            ("funding", Some(listing.is_some_and(|it| it.funding).to_string())),
         ]
         .map(|(key, value)| (key, value.unwrap_or_else(|| EMPTY_PLACEHOLDER.to_owned())))
     });

@@ -11,8 +11,28 @@ use crate::types::time::Millis;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The names of the supported venues. The first is the default.
-pub const VENUES: [&str; 4] = ["kraken", "binance", "coinbase", "okx"];
+/// Calls a macro with the venues that have an adapter: the variant of `VenueId`, the code on disk, which is never
+/// reused, the name, and the venue's spec below `src/ingest/venue/`. A new venue goes last.
+#[macro_export]
+macro_rules! with_venues {
+    ($then:ident) => {
+        $then! {
+            Kraken 1 "kraken" kraken::spec::SPEC;
+            Binance 2 "binance" binance::spec::US;
+            Coinbase 3 "coinbase" coinbase::spec::SPEC;
+            Okx 4 "okx" okx::spec::SPEC;
+            BinanceCom 5 "binance.com" binance::spec::GLOBAL;
+        }
+    };
+}
+
+macro_rules! venue_names {
+    ($($variant:ident $code:literal $name:literal $spec:path;)*) => {
+        /// The names of the supported venues. The first is the default.
+        pub const VENUES: [&str; [$($code),*].len()] = [$($name),*];
+    };
+}
+with_venues!(venue_names);
 
 /// For each venue, a map from configured currencies or pairs to the venue's own names for them.
 pub type SymbolMaps = BTreeMap<String, BTreeMap<String, String>>;
@@ -61,6 +81,9 @@ pub struct Listing {
     /// Whether a cold scope also stores the spread and depth of each minute.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub liquidity: bool,
+    /// Whether a cold scope also stores funding rates and open interest.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub funding: bool,
 }
 
 impl Listing {

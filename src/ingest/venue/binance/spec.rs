@@ -1,4 +1,4 @@
-//! The addresses, limits, page sizes and names of Binance.
+//! The addresses, limits, page sizes and names of Binance.US and of binance.com.
 
 use super::{Binance, candles, tickers};
 use crate::candles::{CandleOffer, SETTLE_US};
@@ -9,8 +9,19 @@ use crate::venue::{BookExtent, Capabilities, Channel, Paging};
 use cryptorun_core::types::market_time::Micros;
 use std::time::Duration;
 
-pub(crate) static SPEC: VenueSpec = VenueSpec {
+/// The addresses serve only public market data, and need no account.
+pub(crate) const GLOBAL: VenueSpec = VenueSpec {
     title: "Binance",
+    ws_url: "wss://data-stream.binance.vision/stream",
+    rest_url: "https://data-api.binance.vision",
+    dollar_quotes: &["USDT"],
+    priority: 4,
+    connections: &[ConnectionKind { path: "", new_adapter: || Box::new(Binance::global()) }],
+    ..US
+};
+
+pub(crate) const US: VenueSpec = VenueSpec {
+    title: "Binance.US",
     ws_url: "wss://stream.binance.us:9443/stream",
     rest_url: "https://api.binance.us",
     dollar_quotes: &["USD"],
@@ -36,9 +47,9 @@ pub(super) const PAGE_SIZE: usize = 1_000;
 /// larger requests without responding.
 pub(super) const STREAMS_PER_REQUEST: usize = 80;
 
-pub(super) fn capabilities() -> Capabilities {
+pub(super) fn capabilities(venue: VenueId) -> Capabilities {
     Capabilities {
-        venue: VenueId::Binance,
+        venue,
         channels: Channel::ALL,
         // A connection may have 1 024 streams, and each pair needs two.
         pairs_max: 500,
@@ -54,28 +65,36 @@ pub(super) fn capabilities() -> Capabilities {
         connect_every: Duration::from_secs(2),
         connect_burst: 10,
         message_every: None,
-        // Binance allows 1 200 units of request weight a minute. These limits use at most 900: a burst of 300, plus
-        // 600 a minute.
-        rest: RestLimits {
-            interval_per_weight_unit: Duration::from_millis(100),
-            burst: 300,
-            weight: request_weight,
-            ..RestLimits::per_pair(Duration::from_secs(1))
+        rest: match venue {
+            VenueId::BinanceCom => {
+                rest_limits(6_000, |path| request_weight(path, [5, 20, 80, 4, 2]))
+            }
+            _ => rest_limits(1_200, |path| request_weight(path, [1, 10, 40, 1, 1])),
         },
     }
 }
 
-/// Returns how many units of Binance's REST rate limit (its "weight") a request for `path` uses.
-fn request_weight(path: &str) -> u32 {
+/// Uses at most three quarters of the weight that the venue allows in a minute: a burst of a quarter, plus half.
+fn rest_limits(weight_per_minute: u32, weight: fn(&str) -> u32) -> RestLimits {
+    RestLimits {
+        interval_per_weight_unit: Duration::from_secs(120) / weight_per_minute,
+        burst: weight_per_minute / 4,
+        weight,
+        ..RestLimits::per_pair(Duration::from_secs(1))
+    }
+}
+
+/// Returns how many units of Binance's REST rate limit (its "weight") a request for `path` uses. `book` is the weight
+/// of 100 levels.
+fn request_weight(path: &str, [book, pairs, tickers, trades, candles]: [u32; 5]) -> u32 {
     let limit = path.rsplit_once("limit=").and_then(|(_, limit)| limit.parse::<u32>().ok());
-    match (path.starts_with("/api/v3/depth"), limit) {
-        (true, Some(..=100)) => 1,
-        (true, Some(..=500)) => 5,
-        (true, Some(..=1_000)) => 10,
-        (true, _) => 50,
-        (false, _) if path.starts_with("/api/v3/exchangeInfo") => 10,
-        (false, _) if path.starts_with("/api/v3/ticker/24hr") => 40,
-        (false, _) => 1,
+    match (path.split('?').next().unwrap_or_default(), limit) {
+        ("/api/v3/depth", Some(levels @ ..=1_000)) => book * levels.div_ceil(100),
+        ("/api/v3/depth", _) => book * 50,
+        ("/api/v3/exchangeInfo", _) => pairs,
+        ("/api/v3/ticker/24hr", _) => tickers,
+        ("/api/v3/klines", _) => candles,
+        _ => trades,
     }
 }
 

@@ -174,9 +174,23 @@ impl Lab {
                 (format!("symbols: [{}]{from}", options.symbols().join(", ")), ", quotes: true")
             }
         };
+        // The cluster's configuration may add these venues. The demos that also run earlier releases lack them.
+        let later = match options.whole_market {
+            true => {
+                let rest = format!("http://{}{client}", venue.rest);
+                let funding = ["kraken-futures", "hyperliquid", "okx-swap"]
+                    .map(|name| format!("  {name}: {{ rest: \"{rest}\" }}\n"));
+                let ws = format!("ws://{}/binance.com{client}", venue.websocket);
+                format!(
+                    "  binance.com: {{ ws: \"{ws}\", rest: \"{rest}&venue=binance.com\" }}\n{}",
+                    funding.concat()
+                )
+            }
+            false => String::new(),
+        };
         let venues = match options.use_live_venue {
             true => String::new(), // Without a `venues` section, the worker connects to the venue's public endpoint.
-            false => format!("venues:\n{}", all.map(venue_yaml).collect::<String>()),
+            false => format!("venues:\n{}{later}", all.map(venue_yaml).collect::<String>()),
         };
         // The data of `warm/eu` must stay in eu-west-1, so no other worker has a sink for that scope.
         let eu = match site.name {

@@ -1,9 +1,9 @@
 //! Binance's candles (`klines`) and 24-hour statistics (`ticker/24hr`).
 
 use super::{
-    binance_name, error_response, format_eight_decimals, invalid_symbol_response, named_pair,
+    binance_name, error_response, exchange_of, format_eight_decimals, invalid_symbol_response,
+    named_pair,
 };
-use crate::protocol::Exchange::Binance;
 use crate::venue::candles::{
     CandleGrid, CandlePage, DAY_US, FIRST_MONDAY_US, PairHistory, SimulatedCandle,
 };
@@ -34,7 +34,7 @@ pub(super) async fn candles(State(shared): SharedState, Query(params): Query<Par
     }
     let limit = number_param(&params, "limit").unwrap_or(500).clamp(1, CANDLES_MAX);
     let page = from_us.map_or(CandlePage::Newest(limit), |_| CandlePage::Oldest(limit));
-    let history = shared.market(Binance).history(index);
+    let history = shared.market(exchange_of(&params)).history(index);
     compute(move || {
         let row = |SimulatedCandle { start_us, sum }| {
             let [open, high, low, close] =
@@ -63,7 +63,7 @@ pub(super) async fn candles(State(shared): SharedState, Query(params): Query<Par
 
 /// Returns the statistics of `symbol`, or a list of those of `symbols` or of all pairs, including halted ones.
 pub(super) async fn tickers(State(shared): SharedState, Query(params): Query<Params>) -> Response {
-    let market = shared.market(Binance);
+    let market = shared.market(exchange_of(&params));
     let history = |name: &String| Some(market.history(market.listed(PairName::Joined(name))?));
     let histories = match (params.get("symbol"), named_symbols(&params)) {
         (Some(name), _) => history(name).map(|it| vec![it]),

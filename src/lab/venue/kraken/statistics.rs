@@ -68,7 +68,10 @@ pub(super) async fn tickers(State(shared): SharedState, Query(params): Query<Par
 
 /// Returns a pair's statistics. Each list of two has today's figure, and that of the last 24 hours.
 fn ticker(history: &PairHistory) -> Value {
-    let sums = [history.since(history.now_us / DAY_US * DAY_US), history.last_day()];
+    // A quiet pair keeps the figures of yesterday until its next trade.
+    let last_us = history.last_trade().map(|it| it.at_us).filter(|it| it + DAY_US > history.now_us);
+    let sums =
+        [history.since(last_us.unwrap_or(history.now_us) / DAY_US * DAY_US), history.last_day()];
     let price = |price| rest_price(price, history.pair.price_decimals);
     let prices = |of: fn(&TradeSum) -> i64| sums.map(|sum| price(of(&sum)));
     let [bid, ask] = history.best.map(|(best, qty)| {

@@ -124,6 +124,16 @@ impl ListedPair {
         if listing_status != PairListingStatus::Trading {
             schedule.pause(halted_at_us..NEVER_US);
         }
+        // A simulator whose clock is set back shows the market of that time.
+        let listing_status = match (traits, listing_status) {
+            (Some(traits), _) if now_us + 1 < traits.listed_at_us => PairListingStatus::Absent,
+            (Some(_), PairListingStatus::Suspended | PairListingStatus::Delisted)
+                if now_us < halted_at_us =>
+            {
+                PairListingStatus::Trading
+            }
+            (_, status) => status,
+        };
         let source = match (tape, traits) {
             (Some(tape), _) => BookSource::Recorded(tape),
             (None, Some(traits)) => {

@@ -1,8 +1,8 @@
 //! Makes REST responses late, cached, empty or partly wrong.
 
-use crate::protocol::{RestFault, RestRoute};
-use serde_json::Value;
+use crate::protocol::{Exchange, RestFault, RestRoute};
 use serde_json::value::RawValue;
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// One row in this many is odd.
@@ -40,6 +40,7 @@ pub fn change_rows(body: &str, kind: RestFault, route: RestRoute, request: u64) 
     let change = |(place, row): (u64, &str)| match (kind, (place + request) % ODD_EVERY) {
         (RestFault::Empty, _) => None,
         (RestFault::Odd, 0) => odd_row(row, route, (place + request) / ODD_EVERY),
+        (RestFault::FallingCounts, 0) => with_lower_count(row).or(Some(row.to_owned())),
         _ => Some(row.to_owned()),
     };
     if let Ok(rows) = serde_json::from_str::<Vec<&RawValue>>(body) {
@@ -61,6 +62,30 @@ pub fn change_rows(body: &str, kind: RestFault, route: RestRoute, request: u64) 
         Some(format!("{}:{text}", Value::from(name.as_str())))
     };
     format!("{{{}}}", (0..).zip(&fields).filter_map(field).collect::<Vec<_>>().join(","))
+}
+
+/// Returns the error that a fault makes a venue send with status 200.
+pub fn error_body(kind: RestFault, exchange: Exchange) -> Option<Value> {
+    Some(match (kind, exchange) {
+        (RestFault::LimitInBody, Exchange::Kraken) => {
+            json!({ "error": ["EService: Throttled: 1735689600"] })
+        }
+        (RestFault::LimitInBody, Exchange::Okx) => {
+            json!({ "code": "50011", "msg": "Too Many Requests", "data": [] })
+        }
+        (RestFault::ErrorInBody, Exchange::Kraken) => json!({ "error": ["EGeneral:Slow down"] }),
+        (RestFault::ErrorInBody, Exchange::Okx) => {
+            json!({ "code": "59999", "msg": "Slow down", "data": [] })
+        }
+        _ => return None,
+    })
+}
+
+fn with_lower_count(ticker: &str) -> Option<String> {
+    let mut value: Value = serde_json::from_str(ticker).ok()?;
+    let count = value.pointer_mut("/t/0")?;
+    *count = count.as_u64()?.saturating_sub(2).into();
+    Some(value.to_string())
 }
 
 fn odd_row(row: &str, route: RestRoute, turn: u64) -> Option<String> {

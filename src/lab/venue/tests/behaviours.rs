@@ -75,7 +75,7 @@ fn subscription(exchange: Exchange) -> Value {
     match exchange {
         Exchange::Kraken => json!({ "method": "subscribe", "req_id": 1,
             "params": { "channel": "trade", "symbol": ["BTC/USD"] } }),
-        Exchange::Binance => {
+        Exchange::Binance | Exchange::BinanceCom => {
             json!({ "method": "SUBSCRIBE", "params": ["btcusd@aggTrade"], "id": 1 })
         }
         Exchange::Coinbase => {
@@ -116,7 +116,7 @@ fn trades_path(exchange: Exchange) -> &'static str {
 async fn rest_page_ids(venue: &RunningVenue, exchange: Exchange, pair: &[ListedTrade]) -> Vec<u64> {
     let query = match exchange {
         Exchange::Kraken => format!("count=2&since={}", pair[0].at_us * 1_000 - 1),
-        Exchange::Binance => format!("limit=2&fromId={}", pair[0].id),
+        Exchange::Binance | Exchange::BinanceCom => format!("limit=2&fromId={}", pair[0].id),
         Exchange::Coinbase | Exchange::Okx => format!("limit=2&after={}", pair[1].id + 1),
     };
     let path = format!("{}&{query}", trades_path(exchange));
@@ -144,7 +144,7 @@ fn btc_fault(venue: Exchange, kind: PairFault, ms: u64) -> VenueFault {
 #[tokio::test]
 async fn skipped_ids_are_absent_from_stream_and_rest() {
     let venue = start().await;
-    for exchange in Exchange::ALL {
+    for exchange in Exchange::OF_DEMO {
         let mut stream = Stream::subscribe_to_trades(&venue, exchange).await;
         let last = stream.last_id().await;
         let symbol = "BTC/USD".into();
@@ -160,7 +160,7 @@ async fn skipped_ids_are_absent_from_stream_and_rest() {
 #[tokio::test]
 async fn only_kraken_lists_the_old_numbering_after_a_restart() {
     let venue = start().await;
-    for exchange in Exchange::ALL {
+    for exchange in Exchange::OF_DEMO {
         let mut stream = Stream::subscribe_to_trades(&venue, exchange).await;
         let last = stream.last_id().await;
         venue.fault(btc_fault(exchange, PairFault::RestartIds, 0)).await;
@@ -169,7 +169,7 @@ async fn only_kraken_lists_the_old_numbering_after_a_restart() {
         assert_eq!((after, pair[0].series, pair[1].series, pair[1].id), (1, 0, 1, 1));
         let listed = match exchange {
             Exchange::Kraken => vec![before, 1],
-            Exchange::Binance => vec![],
+            Exchange::Binance | Exchange::BinanceCom => vec![],
             Exchange::Coinbase | Exchange::Okx => vec![1],
         };
         assert_eq!(rest_page_ids(&venue, exchange, &pair).await, listed, "{exchange:?}");
@@ -180,7 +180,7 @@ async fn only_kraken_lists_the_old_numbering_after_a_restart() {
 #[tokio::test]
 async fn silent_trades_are_listed_until_the_history_is_forgotten() {
     let venue = start().await;
-    for exchange in Exchange::ALL {
+    for exchange in Exchange::OF_DEMO {
         let mut stream = Stream::subscribe_to_trades(&venue, exchange).await;
         let last = stream.last_id().await;
         venue.fault(btc_fault(exchange, PairFault::SilentTrades, 300)).await;
@@ -199,7 +199,7 @@ async fn silent_trades_are_listed_until_the_history_is_forgotten() {
 #[tokio::test]
 async fn blocked_region_is_rejected_and_others_get_dated_responses() {
     let venue = start().await;
-    for exchange in Exchange::ALL {
+    for exchange in Exchange::OF_DEMO {
         let block = |status, rest_only| {
             let region = Some("one".into());
             VenueFault::Block { venue: exchange, status, ms: FOREVER_MS, region, rest_only }

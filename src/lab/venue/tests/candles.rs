@@ -79,7 +79,7 @@ impl RunningVenue {
             Exchange::Kraken => {
                 format!("/0/public/OHLC?pair={joined}&interval={minutes}&since={}", seconds - 1)
             }
-            Exchange::Binance => format!(
+            Exchange::Binance | Exchange::BinanceCom => format!(
                 "/api/v3/klines?symbol={joined}&interval={}&startTime={from_ms}",
                 bar.to_lowercase()
             ),
@@ -96,7 +96,9 @@ impl RunningVenue {
         let candle = |row: &Value| {
             let (columns, quote_volume, trades) = match exchange {
                 Exchange::Kraken => ([1, 2, 3, 4, 6], None, row[7].as_u64()),
-                Exchange::Binance => ([1, 2, 3, 4, 5], Some(units(&row[7])), row[8].as_u64()),
+                Exchange::Binance | Exchange::BinanceCom => {
+                    ([1, 2, 3, 4, 5], Some(units(&row[7])), row[8].as_u64())
+                }
                 Exchange::Coinbase => ([3, 2, 1, 4, 5], None, None),
                 Exchange::Okx => ([1, 2, 3, 4, 5], Some(units(&row[7])), None),
             };
@@ -130,12 +132,12 @@ fn start_ms(row: &Value) -> u64 {
 #[tokio::test]
 async fn candles_are_the_sums_of_past_and_live_trades() {
     let Paused { venue, clock, shape } = Paused::start(260, NOW_MS).await;
-    for exchange in Exchange::ALL {
+    for exchange in Exchange::OF_DEMO {
         let (symbol, kind) = ("DOGE/USD".into(), PairFault::TickSize);
         venue.fault(VenueFault::Pair { venue: exchange, symbol, kind, ms: 100_000 }).await;
     }
     let (from_ms, mut fillers) = ((NOW_MS / HOUR_MS - 3) * HOUR_MS, [0; 4]);
-    for exchange in Exchange::ALL {
+    for exchange in Exchange::OF_DEMO {
         for (rank, minutes) in [(0, 1), (0, 60), (5, 1), (5, 60), (255, 1), (255, 60)] {
             clock.advance(Duration::from_secs(47));
             let symbol = shape.symbol(rank);
@@ -165,7 +167,7 @@ async fn finished_candles_are_the_same_after_a_restart_days_later() {
     let first = Paused::start(46, NOW_MS).await;
     let later = Paused::start(100, NOW_MS + 3 * DAY_MS).await;
     let from_ms = (NOW_MS / HOUR_MS - 5) * HOUR_MS;
-    for (exchange, rank) in Exchange::ALL.into_iter().zip([0, 8, 45, 20]) {
+    for (exchange, rank) in Exchange::OF_DEMO.into_iter().zip([0, 8, 45, 20]) {
         let symbol = first.shape.symbol(rank);
         let mut before = first.venue.candles(exchange, symbol, 60, from_ms).await;
         let (unfinished, _) = before.pop_last().unwrap();
@@ -269,12 +271,12 @@ async fn statistics_sum_the_trades_of_the_last_24_hours() {
     let Paused { venue, clock, shape } = Paused::start(12, NOW_MS).await;
     // The second round finds most hours cached.
     for now_ms in [NOW_MS, NOW_MS + HOUR_MS] {
-        for exchange in Exchange::ALL {
+        for exchange in Exchange::OF_DEMO {
             let (path, pair, fields) = match exchange {
                 Exchange::Kraken => {
                     ("/0/public/Ticker", "/result/SUIUSD", ["/h/1", "/l/1", "/c/0", "/v/1"])
                 }
-                Exchange::Binance => (
+                Exchange::Binance | Exchange::BinanceCom => (
                     "/api/v3/ticker/24hr",
                     "/9",
                     ["/highPrice", "/lowPrice", "/lastPrice", "/volume"],

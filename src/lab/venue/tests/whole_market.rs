@@ -78,7 +78,9 @@ async fn is_trading(venue: &RunningVenue, exchange: Exchange) -> bool {
             return venue.page("/0/public/AssetPairs").await["result"]["NEWUSD"]["status"]
                 == "online";
         }
-        Exchange::Binance => ("/api/v3/exchangeInfo", "/symbols", "baseAsset", "status"),
+        Exchange::Binance | Exchange::BinanceCom => {
+            ("/api/v3/exchangeInfo", "/symbols", "baseAsset", "status")
+        }
         Exchange::Coinbase => ("/products", "", "base_currency", "status"),
         Exchange::Okx => ("/api/v5/public/instruments", "/data", "baseCcy", "state"),
     };
@@ -109,7 +111,7 @@ async fn pair_trades_only_while_it_is_listed_and_keeps_its_ids() {
     for (order, expected) in orders {
         venue.fault(order.clone()).await;
         clock.advance(Duration::from_secs(60));
-        for (exchange, known) in Exchange::ALL.into_iter().zip(&mut known) {
+        for (exchange, known) in Exchange::OF_DEMO.into_iter().zip(&mut known) {
             let trades = venue.trades_since(exchange, "NEW/USD", 0).await;
             assert!(
                 trades.starts_with(known) && trades.iter().zip(1..).all(|(it, id)| it.id == id)

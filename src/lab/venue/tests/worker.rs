@@ -22,11 +22,12 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-const VENUES: [(Exchange, VenueId, &str); 4] = [
+const VENUES: [(Exchange, VenueId, &str); 5] = [
     (Exchange::Kraken, VenueId::Kraken, "v2"),
     (Exchange::Binance, VenueId::Binance, "stream"),
     (Exchange::Coinbase, VenueId::Coinbase, "coinbase"),
     (Exchange::Okx, VenueId::Okx, "okx"),
+    (Exchange::BinanceCom, VenueId::BinanceCom, "binance.com"),
 ];
 
 struct Worker {
@@ -53,7 +54,7 @@ fn connect_worker_as(
     let settings = VenueSettings {
         symbols: PAIRS[..pairs].iter().map(|pair| pair.symbol.parse().unwrap()).collect(),
         ws_url: format!("ws://{}/{path}?client={client}", venue.websocket),
-        rest_url: format!("http://{}?client={client}", venue.rest),
+        rest_url: format!("http://{}?client={client}&venue={protocol}", venue.rest),
         ..VenueSettings::of(protocol)
     };
     let (sender, events) = mpsc::channel(EVENTS_MAX);

@@ -7,7 +7,9 @@ pub(super) mod scans;
 pub(in crate::api) use latest::FactorTasks;
 
 use super::response::{export_options, respond_at_once};
-use super::{ApiCall, ApiResult, Params, ReadableScopes, WorkerApi, parameters, problem, warnings};
+use super::{
+    ApiCall, ApiResult, Params, ReadableScopes, WorkerApi, parameters, problem, universe, warnings,
+};
 use crate::query::factors::past::PastFactors;
 use crate::query::factors::{Factors, TRADING};
 use crate::query::limit::{RowLimit, estimate_rows};
@@ -159,6 +161,7 @@ impl WorkerApi {
             position: snapshot.origin.position,
             tables: snapshot.origin.tables.clone(),
             finished_to: snapshot.origin.finished_to,
+            warnings: snapshot.origin.warnings.clone(),
             ..self.data_origin(scopes, None, summary)
         };
         (origin, rows)
@@ -186,13 +189,20 @@ impl WorkerApi {
             every.map_or(Interval::Day, Interval::base).max(Interval::Hour),
             &selection,
         );
-        let survivors = warnings::before_universe(&self.hot, &scopes, &reader, &selection);
+        let replays = self.replays(&scopes, &selection).await?;
+        let survivors =
+            warnings::before_universe(&self.hot, &scopes, &reader, &selection, &replays);
         let short = every.and_then(|it| {
             warnings::before_history(&reader, it.base().max(Interval::Hour), &selection)
         });
         let mut origin = DataOrigin {
             position: reader.position,
-            warnings: survivors.into_iter().chain(short).collect(),
+            warnings: replays
+                .iter()
+                .map(|it| universe::describe(it))
+                .chain(survivors)
+                .chain(short)
+                .collect(),
             ..self.data_origin(&scopes, history.as_ref(), summary)
         };
         if every.is_some() {
@@ -211,7 +221,8 @@ impl WorkerApi {
         let mut past = self
             .budget
             .run(move || PastFactors::new(reader, hot, sources, &selection, every))
-            .await?;
+            .await?
+            .with_replays(replays);
         let mut next = move || {
             let rows_at =
                 |(time, rows): (WallTime, Vec<FactorRow>)| filter.apply(rows.into_iter(), time);

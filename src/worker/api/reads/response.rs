@@ -17,7 +17,6 @@ use cryptorun_archive::file::FileError;
 use cryptorun_archive::responses::DataOrigin;
 use cryptorun_core::types::quality::Quality;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
-use std::sync::Arc;
 
 /// Rows are encoded in slices of a few megabytes, because their text is several times as large as their columns.
 const SLICE_ROWS: usize = 8_192;
@@ -34,6 +33,17 @@ pub(in crate::api) fn export_options(
 }
 
 impl WorkerApi {
+    /// Records a failure that ends a response after its header, where the client cannot be told the cause.
+    pub(super) fn record_abort(&self, error: &impl std::fmt::Display) {
+        tracing::warn!(%error, "a response was aborted");
+        self.read_health.record(self.platform.clock.boot(), Err(&error.to_string()));
+    }
+
+    /// Returns the result of a stream's read. A failure ends the stream, which its client then resumes.
+    pub(super) fn or_abort<T>(&self, read: Result<T, impl std::fmt::Display>) -> Option<T> {
+        read.inspect_err(|error| self.record_abort(error)).ok()
+    }
+
     /// Streams batches that have the columns of `R`.
     pub(super) async fn respond<R: ExportRow>(
         &self,
@@ -60,11 +70,8 @@ impl WorkerApi {
         });
         let mut bytes = bytes.boxed();
         let first = bytes.try_next().await?;
-        let (health, clock) = (Arc::clone(&self.read_health), Arc::clone(&self.platform.clock));
-        let rest = bytes.inspect_err(move |error| {
-            tracing::warn!(%error, "a response was aborted");
-            health.record(clock.boot(), Err(&error.to_string()));
-        });
+        let api = self.clone();
+        let rest = bytes.inspect_err(move |error| api.record_abort(error));
         let body = Body::from_stream(stream::iter(first.map(Ok)).chain(rest));
         Ok(with_origin(with_encoding(options, body), origin))
     }

@@ -3,6 +3,7 @@
 use crate::query::QueryError;
 use crate::query::candles::{CandleReader, SourceView};
 use crate::query::factors::Memberships;
+use crate::query::factors::replay::Replay;
 use crate::query::reads::ReadableScopes;
 use crate::tiers::hot::HotTier;
 use cryptorun_archive::breaks::PriceBreak;
@@ -10,6 +11,7 @@ use cryptorun_archive::file::scan::Selection;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::DataOrigin;
 use cryptorun_core::types::market_time::Micros;
+use std::sync::Arc;
 
 /// A venue's oldest candles vanish while they are fetched, so a history may lack this many without a warning.
 const MISSING_INTERVALS_MAX: u64 = 2;
@@ -42,22 +44,27 @@ pub(in crate::api) fn of_breaks(breaks: &[PriceBreak]) -> Option<String> {
     })
 }
 
-/// Warns of survivorship bias if the range begins before the scope's pairs were recorded.
+/// Warns of survivorship bias if the range begins before the scope's pairs were recorded or reconstructed.
 pub(super) fn before_universe(
     hot: &HotTier,
     scopes: &ReadableScopes,
     reader: &CandleReader,
     selection: &Selection,
+    replays: &[Arc<Replay>],
 ) -> Option<String> {
     let sources = scopes.main.sources.snapshot();
     let members = Memberships::new(&sources);
-    let of_rule = reader.sources(selection).filter_map(|it| members.recorded_since(it.venue)).max();
+    let replayed_since =
+        |venue| replays.iter().find(|it| it.venue == venue).map(|it| it.times.start);
+    let known_since = |venue| replayed_since(venue).or(members.recorded_since(venue));
+    let of_rule = reader.sources(selection).filter_map(|it| known_since(it.venue)).max();
     // A list of names is known from its first live trade on.
     let first_trades = sources.current.iter().filter_map(|it| hot.ledger().first_time_us(it));
     let since = of_rule.unwrap_or_else(|| first_trades.min().unwrap_or(reader.now_us()).wall());
     (selection.times.start.wall() < since).then(|| {
+        let how = if replays.is_empty() { "recorded" } else { "known" };
         format!(
-            "the universe is recorded only from {since} on; earlier rows are of pairs that were chosen later, so \
+            "the universe is {how} only from {since} on; earlier rows are of pairs that were chosen later, so \
              a backtest on them has survivorship bias"
         )
     })

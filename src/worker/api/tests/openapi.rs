@@ -8,7 +8,7 @@ use cryptorun_archive::break_decisions::BreakDecision;
 use cryptorun_archive::breaks::PriceBreak;
 use cryptorun_archive::fetch::{FetchRequest, FetchStatus};
 use cryptorun_archive::responses::{
-    DataCandles, DataFactors, DataTrades, ImportProgress, ImportStatus,
+    DataCandles, DataFactors, DataTrades, ImportProgress, ImportStatus, ReconstructedUniverse,
 };
 use cryptorun_archive::tables::liquidity::HotLiquidity;
 use cryptorun_core::wire::*;
@@ -65,6 +65,9 @@ const ROUTES: &[(&str, &str, &str, Content, &str)] = &[
         "Trades by time; without `since`, the last hour"),
     ("get", "/v1/data/breaks", "symbols venues since group", json_array_content::<PriceBreak>,
         "Price breaks and the decisions about them; without `since`, those of the last 40 days"),
+    ("get", "/v1/data/funding", "symbols venues since until open_interest format group", |all| with_other_formats(OBJECT(all)),
+        "Funding rates or open interest by day; without `since`, the last 24 hours"),
+    ("get", "/v1/data/universe", "group", json_content::<ReconstructedUniverse>, "The pairs that the rule would have selected before it was recorded"),
     ("get", "/v1/data/stream", "symbols venues interval events since format after group", EVENTS,
         "Events `trade`, `candle`, `scan` and `reset` of many symbols; `format` is that of a scan; resumes with `Last-Event-ID` or `after`"),
     ("get", "/v1/data/coverage", "format", |all| with_other_formats(json_array_content::<SourceCoverage>(all)), "Which trades each scope has"),
@@ -133,6 +136,7 @@ fn parameter(spec: &str) -> Value {
         }
         "every" => (text("4h"), "the interval between two rows of a symbol; default: `1h`"),
         "closed" => (flag, "leave out the candles whose interval has not ended"),
+        "open_interest" => (flag, "return samples of open interest instead of rates"),
         "as_of" => (text("1h"), TIME),
         "min_turnover" => (text("250k"), "the least `turnover_24h`"),
         "min_depth" => (text("10k"), "the least depth within 2 % on each side"),

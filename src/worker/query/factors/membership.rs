@@ -1,5 +1,6 @@
 //! Says whether a scope followed a pair at a given time, and from when on that is known.
 
+use super::replay::Replay;
 use super::{DELISTED, HALTED, IMPORTED, TRADING, UNFOLLOWED};
 use crate::query::candles::SourceView;
 use crate::tiers::sources::SourceSet;
@@ -10,6 +11,7 @@ use cryptorun_core::types::quality::UnprovenReason;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::{Millis, WallTime};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// How long after a delisting the holder may record it.
 const DELISTING_DELAY: Millis = Millis::mins(1);
@@ -20,12 +22,14 @@ pub struct Memberships<'a> {
     spans: BTreeMap<(&'a str, &'a Symbol), Vec<&'a UniverseSpan>>,
     /// By venue, the time from which every span is known.
     recorded_since: BTreeMap<&'a str, WallTime>,
+    replays: &'a [Arc<Replay>],
 }
 
 /// A source's place in its scope at one time.
 pub(super) struct Standing {
     pub status: &'static str,
     pub in_universe: Option<bool>,
+    pub is_reconstructed: bool,
 }
 
 impl<'a> Memberships<'a> {
@@ -38,7 +42,11 @@ impl<'a> Memberships<'a> {
         }
         let since =
             by_venue.into_iter().filter_map(|(venue, it)| Some((venue, complete_since(&it)?)));
-        Self { sources, spans, recorded_since: since.collect() }
+        Self { sources, spans, recorded_since: since.collect(), replays: &[] }
+    }
+
+    pub fn with_replays(self, replays: &'a [Arc<Replay>]) -> Self {
+        Self { replays, ..self }
     }
 
     /// Returns the time from which the members of the scope's rule at a venue are recorded.
@@ -76,7 +84,16 @@ impl<'a> Memberships<'a> {
             IMPORTED if data_us != Micros::MAX && (is_named || !is_recorded) => None,
             _ => Some(false),
         };
-        Standing { status, in_universe }
+        let applies = |it: &&Arc<Replay>| {
+            in_universe.is_none() && it.venue == source.venue && it.times.contains(&time)
+        };
+        let replayed =
+            self.replays.iter().find(applies).map(|it| is_named || it.has(source.symbol, time));
+        Standing {
+            status,
+            in_universe: in_universe.or(replayed),
+            is_reconstructed: replayed.is_some(),
+        }
     }
 
     /// Returns the times from each of a source's delistings until its return.

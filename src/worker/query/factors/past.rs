@@ -2,8 +2,10 @@
 //! after their time.
 
 use super::fine::resolution;
+use super::funding::FundingInputs;
 use super::inputs::{self, SourceRequest, WINDOW_US};
 use super::known_at::ClosingTimes;
+use super::replay::Replay;
 use super::{Factors, IMPORTED, Memberships, TRADING, add_liquidity};
 use crate::ingest::model::Source;
 use crate::query::QueryError;
@@ -48,6 +50,8 @@ pub struct PastFactors {
     revisions: Revisions,
     closing_times: ClosingTimes,
     hours: SlidingHours,
+    funding: FundingInputs,
+    replays: Vec<Arc<Replay>>,
 }
 
 /// The hourly candles of each source around the current chunk, so that every hour is read once.
@@ -94,7 +98,14 @@ impl PastFactors {
             revisions,
             closing_times: ClosingTimes::default(),
             hours: SlidingHours::default(),
+            funding: FundingInputs::default(),
+            replays: Vec::new(),
         })
+    }
+
+    /// Gives the rows from before the universe was recorded their membership in `replays`.
+    pub fn with_replays(self, replays: Vec<Arc<Replay>>) -> Self {
+        Self { replays, ..self }
     }
 
     /// Returns the rows of the next times. Each time has its rows in the order of venue and symbol.
@@ -126,10 +137,11 @@ impl PastFactors {
                 }
             },
         );
-        let members = Memberships::new(&self.members);
+        let members = Memberships::new(&self.members).with_replays(&self.replays);
         let computed = inputs::compute(&self.reader, &members, &Vec::from_iter(requests))?;
 
         let sampled = self.selection.during(first_us..last + Micros(1));
+        self.funding.load(self.reader.history.as_ref(), &sampled)?;
         let stored = self.reader.history.as_ref().map(|it| it.liquidity(&sampled)).transpose()?;
         let stored: BTreeMap<_, _> =
             stored.iter().flatten().map(|(name, it)| ((name.as_str(), it.at_us), it)).collect();
@@ -155,6 +167,7 @@ impl PastFactors {
                 {
                     add_liquidity(&mut row, sample);
                 }
+                self.funding.add_to(&mut row);
                 row.revised = self.revisions.affect(&self.reader, source, name, &row);
                 row.known_at = self.closing_times.of(&self.reader, source, as_of_us)?;
                 // Imported history has no feed that could have been late.

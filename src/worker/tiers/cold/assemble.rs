@@ -67,6 +67,7 @@ pub(crate) fn assemble(
     let (samples, sampler) = SampleCursors::assemble(context, Arc::clone(&clock));
     writer = writer.with_samples(samples);
     jobs.push(sampler);
+    jobs.extend(super::funding::jobs(context, &cold, &clock));
     jobs.push(super::fetch::job(context, cold));
     let validator = TableValidator {
         sink: sink.clone(),

@@ -19,6 +19,12 @@ pub enum WriterError {
     Folder(#[from] io::Error),
     #[error(transparent)]
     Missing(#[from] CopyError),
+    /// Binance numbers its single fills and the aggregated trades of its stream separately.
+    #[error(
+        "imported trades of {0} have the ids of live ones, as single fills do; to store both, revert that import, and \
+         repeat it with --without-ids"
+    )]
+    ImportedFills(String),
     #[error("the worker is stopping")]
     Stopped,
 }

@@ -1,6 +1,7 @@
 //! The context that all parts of a cold scope share.
 
 use super::folder::Folder;
+use super::funding_buffer::FundingBuffer;
 use super::import::ImportQueue;
 use super::versions::{SharedVersionStore, VersionStore};
 use crate::replication::peers::Regions;
@@ -27,6 +28,7 @@ pub struct ColdScope {
     pub pending_losses: PendingLosses,
     pub imports: ImportQueue,
     pub fetches: FetchBoard,
+    pub funding: FundingBuffer,
     /// Returns the reason, if any, why the tables may not be stored in their configured location.
     location_check: Box<dyn Fn() -> Option<String> + Send + Sync>,
 }
@@ -63,7 +65,7 @@ impl ColdScope {
         versions: SharedVersionStore,
         regions: Arc<Regions>,
     ) -> Self {
-        let (pending_losses, imports, fetches) = Default::default();
+        let (pending_losses, imports, fetches, funding) = Default::default();
         let (tasks, location_check) =
             (TaskHealth::new(folder.table_address("")), Box::new(|| None));
         Self {
@@ -75,6 +77,7 @@ impl ColdScope {
             pending_losses,
             imports,
             fetches,
+            funding,
             location_check,
         }
     }

@@ -437,6 +437,7 @@ impl TierWriter for TableWriter {
         self.external_compactor.stop();
         self.cold.pending_losses.clear();
         self.cold.imports.clear();
+        self.cold.funding.close();
         self.cold.tasks.end_writer_tasks();
         self.consumer.rewind();
     }
@@ -470,6 +471,7 @@ impl TierWriter for TableWriter {
         }
         built.extend(self.build_candle_versions(token).await?);
         built.extend(self.build_sample_versions(token).await?);
+        built.extend(self.build_funding_versions(token).await?);
         let PendingWrite { rows, row_count, .. } = encode_pending_write(&built);
         Ok(PendingWrite { rows, row_count, ..ready })
     }

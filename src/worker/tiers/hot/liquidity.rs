@@ -43,7 +43,7 @@ impl HotTier {
             return Err(self.unavailable_reason(source).unwrap_or_else(unverified));
         };
         let age = self.now() - measured.measured_at;
-        if age > MEASUREMENT_AGE_MAX {
+        if age > MEASUREMENT_AGE_MAX + measured.sampled_for {
             return Err(format!("the feed has not read the book for {} s", age.as_secs()));
         }
         let at_ms = self.config.session.cluster_time().0.saturating_sub(age.as_millis() as u64);

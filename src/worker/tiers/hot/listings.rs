@@ -28,6 +28,12 @@ impl HotTier {
         markets.filter_map(|(venue, it)| Some((venue, it.ok()?.turnovers?.ok()?))).collect()
     }
 
+    /// Returns a venue's whole list, also if no scope uses the venue.
+    pub async fn market(&self, venue: VenueId) -> Result<VenueMarket, HistoryError> {
+        let market = tokio::time::timeout(VENUE_TIMEOUT, self.config.history.market(venue, false));
+        market.await.unwrap_or(Err(HistoryError::Unavailable(TIMED_OUT)))
+    }
+
     fn used_histories(&self) -> Histories {
         let mut used = self.config.histories.clone();
         used.retain(|venue, _| self.uses_venue(*venue));

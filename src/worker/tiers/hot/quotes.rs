@@ -99,7 +99,11 @@ impl HotTier {
         if let Some(status) = &feed.maintenance {
             return Some(format!("{} is in maintenance (status {status})", source.venue));
         }
-        Some(feed.symbols.get(&source.symbol)?.set_aside.as_ref()?.reason.clone())
+        let report = feed.symbols.get(&source.symbol)?;
+        let sampled = report.liquidity.filter(|it| !it.sampled_for.is_zero());
+        let sampled =
+            sampled.map(|_| "the book is only sampled; see the setting `sample_books`".to_owned());
+        report.set_aside.as_ref().map(|it| it.reason.clone()).or(sampled)
     }
 
     /// Returns the venue's message delay in microseconds, and the local feed's report on a source.

@@ -295,12 +295,13 @@ async fn quotes_come_from_the_hot_scopes_holder() {
 #[tokio::test(start_paused = true)]
 async fn venues_rank_by_freshness_reliability_delay_and_priority() {
     let clock = new_clock();
-    let sources = VenueId::ALL.map(|venue| Source { venue, ..source() });
-    let senders = VenueId::ALL.map(|_| watch::Sender::new(Arc::new(FeedReport::default())));
+    let venues = [VenueId::Kraken, VenueId::Binance, VenueId::Coinbase, VenueId::Okx];
+    let sources = venues.map(|venue| Source { venue, ..source() });
+    let senders = venues.map(|_| watch::Sender::new(Arc::new(FeedReport::default())));
     let feed = |(venue, sender): (VenueId, &watch::Sender<_>)| {
         (venue, feed_of_source(sender.subscribe(), mpsc::channel(1).0))
     };
-    let feeds = VenueId::ALL.into_iter().zip(&senders).map(feed).collect();
+    let feeds = venues.into_iter().zip(&senders).map(feed).collect();
     let hot = HotTier::empty(hot_config(&clock, REGIONS[0], None, feeds));
     let report = |secs_ago: u64, unverified_for: u64, valid: bool| {
         let level = BookLevel { price: 10, qty: 5 };

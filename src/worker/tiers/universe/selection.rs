@@ -5,7 +5,7 @@
 
 use crate::ingest::model::{PairStatus, Symbol};
 use crate::ingest::tickers::{Turnovers, VenueMarket};
-use cryptorun_core::model::universe::{UniverseExit, UniverseTask};
+use cryptorun_core::model::universe::{UniverseExit, UniverseRule, UniverseTask};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A selected pair's turnover counts this many times, so that a pair at the edge of the rule does not flap.
@@ -106,22 +106,33 @@ fn choose<'a>(
     market: &'a VenueMarket,
     turnovers: &Turnovers,
 ) -> BTreeSet<&'a Symbol> {
-    let weight = if task.is_evaluated { MEMBER_WEIGHT } else { 1.0 };
     let is_traded = |symbol: &Symbol| market.pairs.get(symbol).is_some_and(|it| it.has_data());
     // The turnover of a suspended or missing member says nothing about the pair, so it keeps its place.
     let kept = members.iter().map(|symbol| {
         let turnover = turnovers.get(*symbol).filter(|_| is_traded(symbol));
-        (*symbol, turnover.map_or(f64::INFINITY, |it| it * weight))
+        (*symbol, turnover.copied().unwrap_or(f64::INFINITY))
     });
     let candidates = market
         .pairs
         .keys()
         .filter(|it| !members.contains(it) && is_traded(it) && task.filter.admits(it))
         .map(|symbol| (symbol, turnovers.get(symbol).copied().unwrap_or(0.0)));
-    let least = task.filter.rule.min_turnover.map_or(0.0, |amount| amount.0 as f64);
-    let mut ranked: Vec<_> = kept.chain(candidates).filter(|(_, it)| *it >= least).collect();
+    apply_rule(&task.filter.rule, task.is_evaluated, kept, candidates)
+}
+
+/// Returns those of the members and the other candidates that the rule selects by their turnover.
+pub fn apply_rule<T: Ord>(
+    rule: &UniverseRule,
+    favours_members: bool,
+    members: impl Iterator<Item = (T, f64)>,
+    candidates: impl Iterator<Item = (T, f64)>,
+) -> BTreeSet<T> {
+    let weight = if favours_members { MEMBER_WEIGHT } else { 1.0 };
+    let least = rule.min_turnover.map_or(0.0, |amount| amount.0 as f64);
+    let weighted = members.map(|(pair, turnover)| (pair, turnover * weight));
+    let mut ranked: Vec<_> = weighted.chain(candidates).filter(|(_, it)| *it >= least).collect();
     ranked.sort_by(|a, b| b.1.total_cmp(&a.1)); // The sort is stable, so a member wins a tie.
-    ranked.into_iter().take(task.filter.rule.members_max()).map(|(symbol, _)| symbol).collect()
+    ranked.into_iter().take(rule.members_max()).map(|(pair, _)| pair).collect()
 }
 
 #[cfg(test)]

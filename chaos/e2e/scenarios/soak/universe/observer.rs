@@ -97,7 +97,7 @@ impl<'a> Observer<'a> {
             world.options.symbols(),
         );
         let is_everywhere = |rank: &usize| {
-            Exchange::ALL
+            Exchange::OF_DEMO
                 .iter()
                 .all(|it| shape.listing_status(*it, *rank) == PairListingStatus::Trading)
         };
@@ -137,7 +137,7 @@ impl<'a> Observer<'a> {
 
     /// Starts the clock for a change at all venues.
     pub fn expect(&mut self, kind: Change, symbol: &str) {
-        let places = |site: &Site| Exchange::ALL.map(|venue| (site.name, venue.name()));
+        let places = |site: &Site| Exchange::OF_DEMO.map(|venue| (site.name, venue.name()));
         let missing = self.world.lab.sites.iter().flat_map(places).collect();
         let (symbol, at) = (symbol.to_owned(), SystemClock.wall());
         self.changes.push(ExpectedChange { kind, symbol, at, followed_at: None, missing });
@@ -225,5 +225,5 @@ impl<'a> Observer<'a> {
 }
 
 fn sources(symbols: &[&'static str]) -> impl Iterator<Item = (&'static str, &'static str)> {
-    symbols.iter().flat_map(|symbol| Exchange::ALL.map(|venue| (venue.name(), *symbol)))
+    symbols.iter().flat_map(|symbol| Exchange::OF_DEMO.map(|venue| (venue.name(), *symbol)))
 }

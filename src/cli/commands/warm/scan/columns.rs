@@ -31,7 +31,7 @@ const fn column(
     Column { name, field, priority, text }
 }
 
-pub static COLUMNS: [Column; 21] = [
+pub static COLUMNS: [Column; 24] = [
     column("price", "price", 13, |it| Some(format_price(it.price))),
     column("5m", "return_5m", 0, |it| it.return_5m.map(format_change)),
     column("15m", "return_15m", 0, |it| it.return_15m.map(format_change)),
@@ -56,6 +56,13 @@ pub static COLUMNS: [Column; 21] = [
         depth(it.bid_depth_1, it.ask_depth_1, it.depth_complete_1)
     }),
     column("depth", "depth_2", 8, |it| depth(it.bid_depth_2, it.ask_depth_2, it.depth_complete_2)),
+    column("funding", "funding_rate", 0, |it| {
+        it.funding_rate.map(|rate| format!("{:+.4}%", 100.0 * rate))
+    }),
+    column("funding_z", "funding_z", 0, |it| it.funding_z.map(|score| format!("{score:+.1}"))),
+    column("oi_24h", "open_interest_change_24h", 0, |it| {
+        it.open_interest_change_24h.map(format_change)
+    }),
     column("last_trade", "last_trade", 0, |it| {
         it.last_trade_age().map(|age| format_age(age) + " ago")
     }),

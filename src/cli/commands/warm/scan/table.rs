@@ -117,6 +117,7 @@ fn legend(columns: &[Cells], hidden: &[&str]) -> String {
     let has_value = |text: &str| text != NONE;
     let units = [
         (shows("SPREAD", &has_value), "SPREAD is in basis points"),
+        (columns.iter().any(|it| it.title == "FUNDING"), "FUNDING is per hour"),
         (shows("DEPTH", &has_value), "DEPTH is the thinner side (±2 %, or as its title says)"),
         (shows("DEPTH", &|it| it.starts_with(LOWER_BOUND)), "≥: the book ends sooner"),
     ];

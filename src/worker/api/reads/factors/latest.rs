@@ -9,7 +9,10 @@ use super::{ReadableScopes, WorkerApi};
 use crate::query::QueryError;
 use crate::query::budget::ReadSize;
 use crate::query::candles::CandleReader;
-use crate::query::factors::{Factors, LatestFactors, Memberships, add_liquidity, known_to};
+use crate::query::factors::funding::FundingInputs;
+use crate::query::factors::{
+    AS_OF_AGE_MAX, Factors, LatestFactors, Memberships, add_liquidity, known_to,
+};
 use crate::query::history::TableSnapshot;
 use crate::query::timelines::QualitySummary;
 use crate::storage::fenced_log::proofs::Closing;
@@ -212,18 +215,26 @@ impl WorkerApi {
     async fn compute_factors(
         &self,
         scopes: &ReadableScopes,
-        latest: Arc<Mutex<LatestFactors>>,
+        latest: Arc<Mutex<(LatestFactors, FundingInputs)>>,
     ) -> Result<FactorSnapshot, QueryError> {
         let (reader, history) = self.candle_reader(scopes, &Selection::everything(), None).await?;
-        let origin = DataOrigin {
+        let mut origin = DataOrigin {
             position: reader.position,
             finished_to: reader.finished_to(),
             ..self.data_origin(scopes, history.as_ref(), QualitySummary::default())
         };
         let (hot, sources) = (Arc::clone(&self.hot), scopes.main.sources.snapshot());
         let compute = move || {
-            let mut rows = lock(&latest).compute(&reader, &Memberships::new(&sources))?;
+            let (latest, funding) = &mut *lock(&latest);
+            let mut rows = latest.compute(&reader, &Memberships::new(&sources))?;
+            let now_us = reader.now_us();
+            let current = Selection::everything()
+                .during(now_us.saturating_sub(AS_OF_AGE_MAX.micros())..now_us + Micros::MINUTE);
+            if let Err(error) = funding.load(history.as_ref(), &current) {
+                origin.warnings.push(format!("the funding factors are null: {error}"));
+            }
             for Factors { row, live, .. } in &mut rows {
+                funding.add_to(row);
                 let sample = live.as_ref().and_then(|it| hot.liquidity_at(it, row.as_of.micros()));
                 sample.iter().for_each(|it| add_liquidity(row, it));
             }

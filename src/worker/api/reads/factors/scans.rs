@@ -25,7 +25,10 @@ impl WorkerApi {
         end: WallTime,
         format: ExportFormat,
     ) -> Result<String, QueryError> {
-        let latest = self.latest_factors(scopes.clone()).await.ok();
+        let latest = self.latest_factors(scopes.clone()).await;
+        let latest = latest
+            .inspect_err(|error| tracing::warn!(%error, "cannot compute the latest factors"))
+            .ok();
         let api = self.clone();
         let Some(latest) = latest.filter(|it| it.origin.finished_to == Some(end)) else {
             return self.missed_scan_text(scopes, selection, end, format).await;

@@ -95,7 +95,8 @@ impl CandleWatch {
         let (store, budget) = (handle.candles().ok()?.clone(), &self.api.budget);
         let read = async move { Ok(store.query(move |store| Changes::after(store, sent)).await?) };
         let key = (handle.sink.scope().clone(), sent, RecordCursor::of(handle.sink.view().end));
-        let records = self.api.stream_work.records.get(key, || budget.in_turn(read)).await.ok()?;
+        let records = self.api.stream_work.records.get(key, || budget.in_turn(read)).await;
+        let records = self.api.or_abort(records)?;
         let (end, changes) = &*records;
         self.last_sent = RecordCursor::of(*end);
         let events = match changes {
@@ -157,7 +158,8 @@ impl CandleWatch {
         self.reserved = Some(self.api.budget.wait_for_memory(rows).await.ok()?);
         let scopes =
             self.api.readable_group_scopes(&self.peer, self.group.as_deref(), true).ok()?;
-        let (reader, _) = self.api.candle_reader(&scopes, &self.selection, None).await.ok()?;
+        let (reader, _) =
+            self.api.or_abort(self.api.candle_reader(&scopes, &self.selection, None).await)?;
         let (interval, now) = (self.interval, self.api.session.reader_time());
         let followed = scopes.main.sources.snapshot();
         let read = move || {
@@ -191,7 +193,7 @@ impl CandleWatch {
             }
             Ok::<_, QueryError>(events)
         };
-        self.api.budget.for_size(size).run(read).await.ok()
+        self.api.or_abort(self.api.budget.for_size(size).run(read).await)
     }
 }
 

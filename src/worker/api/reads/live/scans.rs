@@ -79,7 +79,7 @@ impl ScanWatch {
             .stream_work
             .scans
             .get(key, || api.scan_text(scopes, selection, end, self.format));
-        let event = Event::default().event("scan").data(&**text.await.ok()?);
+        let event = Event::default().event("scan").data(&**self.api.or_abort(text.await)?);
         self.next = self.next + 1;
         steps.push((Some(event), Some(CursorAdvance::Scan(self.next))));
         Some((steps, self))

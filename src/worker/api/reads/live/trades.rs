@@ -99,7 +99,7 @@ impl TradeWatch {
         let is_backlog = self.replay.is_some_and(|(_, end)| at < end);
         let size = if is_backlog { ReadSize::Large } else { ReadSize::Small };
         let read = || self.api.budget.for_size(size).run(move || Ok(log.read_page(at)?));
-        let page = self.api.stream_work.pages.get(at, read).await.ok()?;
+        let page = self.api.or_abort(self.api.stream_work.pages.get(at, read).await)?;
         if page.trade_count() <= LIVE_PAGE_TRADES_MAX {
             return self.take(&page);
         }

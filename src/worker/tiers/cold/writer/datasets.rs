@@ -1,4 +1,4 @@
-//! Builds versions of the tables other than `trades`: candles of all intervals, and samples of order books.
+//! Builds versions of the tables other than `trades`: candles of all intervals, samples of order books, and funding.
 
 use super::{TableWriter, WriterError, contains, write_daily_files};
 use crate::ingest::model::Quote;
@@ -16,6 +16,7 @@ use cryptorun_archive::delta::note::VersionNote;
 use cryptorun_archive::delta::version::DataFile;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::tables::candles::TableCandle;
+use cryptorun_archive::tables::funding::{self, FundingSeries};
 use cryptorun_archive::tables::liquidity::Liquidity;
 use cryptorun_archive::tables::{candles, intervals};
 use cryptorun_core::types::token::Token;
@@ -35,6 +36,11 @@ impl TableWriter {
             schedule.make_due();
             quotes.resume(&self.cold.versions.run_query(|store| store.sets(QUOTES)).await?);
             liquidity.resume(&self.cold.versions.run_query(|store| store.sets(LIQUIDITY)).await?);
+        }
+        for series in FundingSeries::ALL {
+            let covered =
+                self.cold.versions.run_query(move |store| store.sets(series.table())).await?;
+            self.cold.funding.resume(series, covered);
         }
         Ok(())
     }
@@ -113,6 +119,32 @@ impl TableWriter {
         }
         if let Some(new) = self.samples.as_mut().and_then(|it| it.liquidity.take(now)) {
             built.push(self.build_sample_version::<Liquidity>(token, new).await?);
+        }
+        Ok(built)
+    }
+
+    /// Builds the pending versions of the tables `funding_rates` and `open_interest`.
+    pub(super) async fn build_funding_versions(
+        &self,
+        token: Token,
+    ) -> Result<Vec<VersionEntry>, WriterError> {
+        let mut built = Vec::new();
+        for series in FundingSeries::ALL {
+            let Some((rows, covered)) = self.cold.funding.take(series) else { continue };
+            let (table, ids) = (series.table(), cast_sets(covered));
+            let write = move |folder: &Folder| {
+                write_daily_files(
+                    folder,
+                    table,
+                    rows,
+                    |it| it.at_us,
+                    |it| funding::write(series, it),
+                )
+            };
+            built.push(
+                self.build_version(table, token, ids, VersionNote::Plain, Vec::new(), write)
+                    .await?,
+            );
         }
         Ok(built)
     }

@@ -8,7 +8,7 @@ use super::neighbours::{add_minutes_of, all_trade_files, neighbour_ids};
 use super::repairs::write_remainder;
 use super::steps::{JobOutput, PlannedStep, StepResult};
 use super::{TableWriter, WriterError, to_id_spans};
-use crate::ingest::model::IdRange;
+use crate::ingest::model::{IdRange, VenueId};
 use crate::tiers::cold::TRADES;
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::import::{BatchImportError, ImportJobResult};
@@ -192,6 +192,9 @@ impl RemovalStep {
                 let (found, times_us): (Vec<_>, Vec<_>) = found.map(|it| (it.id, it.at_us)).unzip();
                 if found.is_empty() {
                     continue;
+                }
+                if self.note.is_none() && run.venue == VenueId::BinanceCom.as_str() {
+                    return Err(WriterError::ImportedFills(source));
                 }
                 count += found.len() as u64;
                 *self.removed_rows_by_source.entry(source.clone()).or_default() +=

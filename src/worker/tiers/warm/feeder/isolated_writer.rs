@@ -96,6 +96,7 @@ impl IsolatedWriter<'_> {
                 feeder.drain_candles(before.unwrap_or_default());
             self.served.isolated_rows().publish(&rows, proofs, watermark);
             self.pending.extend(rows.into_iter().map(|row| (row.key(), row)));
+            // Cancelling a read midway loses nothing: no event is acknowledged here, and the next writer rewinds.
             let (kind, is_done) = tokio::select! {
                 biased;
                 () = stop.cancelled() => (BatchKind::Data, true), // Leave the fork open; the next process continues it.
