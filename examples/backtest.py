@@ -1,8 +1,9 @@
 """A backtest: every four hours, hold the five pairs that rose most in the last 24 hours.
 
 Run `cryptorun start`, and then this file. A pair is bought only while it was in the universe, and a pair whose data
-ends or has a price break is sold at its last price before that. Where the membership is unknown, every stored pair
-takes part. Those pairs were chosen later, which flatters the result, so the backtest prints a warning.
+ends or has a price break is sold at its last price before that. Before the cluster recorded the universe, it is
+reconstructed from the stored pairs, so first fetch all of them: `cryptorun cold fetch --symbol '*/USD' --since 9d`.
+Where the membership is unknown, every stored pair takes part, which flatters the result. A warning says so.
 """
 
 import sys

@@ -449,7 +449,9 @@ mod tests {
                 (Some(promotion), 0) => {
                     (person, Command::Deny(Deny { promotion, reason: "no".to_owned() }))
                 }
-                (Some(promotion), 1) => (person, Command::Cancel(Cancel { promotion })),
+                (Some(promotion), 1) => {
+                    (person, Command::Cancel(Cancel { promotion, reason: None }))
+                }
                 (Some(promotion), _) => {
                     let approve = Approve { promotion, reason: None, certificate: None };
                     (person, Command::Approve(approve))

@@ -250,7 +250,10 @@ async fn random_operator_action(world: &Arc<World>, address: u64, count: u64) {
             call.send(4, deny).await;
         }
         (11, Some(id)) => {
-            call.send(4, async move |api, user, key| api.cancel(&user, Some(&key), id).await).await;
+            call.send(4, async move |api, user, key| {
+                api.cancel(&user, Some(&key), id, Default::default()).await
+            })
+            .await;
         }
         (12, _) => {
             let request = PauseRequest {

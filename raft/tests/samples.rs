@@ -214,7 +214,7 @@ pub fn commands() -> Vec<Command> {
             certificate: Some("0a:1b".to_owned()),
         }),
         Command::Deny(Deny { promotion, reason: why() }),
-        Command::Cancel(Cancel { promotion }),
+        Command::Cancel(Cancel { promotion, reason: None }),
         Command::StepStarted(StepStarted { promotion, step: Step::Seal, attempt: 2 }),
         Command::StepDone(StepDone {
             promotion,
@@ -250,7 +250,7 @@ pub fn commands() -> Vec<Command> {
             certificate: Some("0c".to_owned()),
         }),
         Command::DenyRules(DenyRules { rule: RuleId(2), reason: why() }),
-        Command::CancelRules(CancelRules { rule: RuleId(2) }),
+        Command::CancelRules(CancelRules { rule: RuleId(2), reason: None }),
         Command::Restore(restore(Act::Finish(Finish {
             parts: 3,
             id: ClusterId(0xBEEF),
@@ -688,6 +688,7 @@ pub fn entry(command: Command) -> Entry {
 fn promotion() -> Promotion {
     let plan = Plan::new(&warm_scope(), Kind::Failover, (&east(), &west()), &policy(), 3);
     Promotion {
+        waived_approvals: 0,
         id: PromotionId(9),
         kind: Kind::Failover,
         scope: warm_scope(),

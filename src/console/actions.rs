@@ -2,21 +2,29 @@
 //! an approval is a signature by the user's key.
 
 use crate::facts::Facts;
+use crate::monitor::Monitor;
 use crate::page::{PageAddress, ViewKind};
+use crate::seen::SeenStatement;
+use crate::server::Console;
+use crate::sources::market::{ScopeCopy, cold_holder};
 use crate::sources::promotions::move_request;
+use cryptorun_archive::break_decisions::BreakDecision;
 use cryptorun_client::api::transport::Method;
 use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::decision::Decision;
-use cryptorun_core::model::promotion::{Promotion, PromotionId, State};
-use cryptorun_core::model::statement::{ProposalId, Purpose};
+use cryptorun_core::model::promotion::{Difference, Promotion, PromotionId, State};
+use cryptorun_core::model::statement::{ProposalId, Purpose, Statement};
 use cryptorun_core::wire::{
-    Accepted, DryRun, Problem, PromotionRequest, PromotionStatus, ReasonRequest, RuleStatus, Status,
+    Accepted, DryRun, Problem, PromotionRequest, PromotionStatus, ReasonRequest, RuleStatus,
+    StatementStatus, Status,
 };
+use cryptorun_platform::lock;
 use cryptorun_view::args::parse_proposal;
 use cryptorun_view::client::CliClient;
 use cryptorun_view::failure::Failure;
 use cryptorun_view::signing::{self, CheckedStatement, KeyFile, Terms};
 use serde::Deserialize;
+use std::collections::BTreeSet;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -47,18 +55,28 @@ pub struct Submission {
     statements: String,
 }
 
+/// An admin's decision about a price break.
+#[derive(Debug, Deserialize)]
+pub struct BreakForm {
+    /// A [`BreakDecision`] as JSON.
+    decision: String,
+}
+
 impl Submission {
     /// Sends the form's action to the cluster. Returns the log index of the change, and the page that shows the result.
     pub async fn send(
         &self,
         page: &PageAddress,
-        client: &CliClient,
-        key: &KeyFile,
+        console: &Console,
     ) -> Result<(u64, PageAddress), Failure> {
+        let (client, key) = (&console.monitor.client(), &console.signing_key);
         let (accepted, id) = match self.action {
             FormAction::Request => (self.request(page, client, key).await?, None),
-            FormAction::Approve => approve(std::slice::from_ref(self), client, key).await?,
-            FormAction::ApproveAll => approve(&self.split()?, client, key).await?,
+            FormAction::Approve => approve(std::slice::from_ref(self), client, console).await?,
+            FormAction::ApproveAll => approve(&self.split()?, client, console).await?,
+            FormAction::Deny if self.reason().is_none() => {
+                return Err(Failure::usage("type a reason, and then choose Deny"));
+            }
             FormAction::Deny => self.decide("deny", client).await?,
             FormAction::Cancel => self.decide("cancel", client).await?,
         };
@@ -66,7 +84,7 @@ impl Submission {
             (Some(ProposalId::Promotion(id)), _) | (_, Outcome::Promotion { id, .. }) => {
                 PageAddress::new(ViewKind::Promotion).with("id", id)
             }
-            _ => PageAddress::new(ViewKind::Audit).with("search", self.id.trim()),
+            _ => PageAddress::new(ViewKind::Approvals).with("decided", self.id.trim()),
         };
         Ok((accepted.index, result))
     }
@@ -87,7 +105,11 @@ impl Submission {
     }
 
     /// Checks that a request is still as the page showed it. Returns its statement, if it needs a signature.
-    async fn check(&self, client: &CliClient) -> Result<Option<CheckedStatement>, Failure> {
+    async fn check(
+        &self,
+        client: &CliClient,
+        monitor: &Monitor,
+    ) -> Result<Option<CheckedStatement>, Failure> {
         let terms = match parse_proposal(&self.id)? {
             ProposalId::Promotion(id) => {
                 let now: PromotionStatus = client.get(&format!("/v1/promotions/{id}")).await?;
@@ -118,9 +140,30 @@ impl Submission {
                 hint: Some(
                     "nothing was signed; read the current statement and decide again".to_owned(),
                 ),
+                differences: self.restated_lines(&checked.status, monitor),
                 ..Problem::default()
             }))),
         }
+    }
+
+    /// Compares a statement with the one that the page showed for the same request.
+    fn restated_lines(&self, now: &StatementStatus, monitor: &Monitor) -> Vec<Difference> {
+        let was_shown = |it: &SeenStatement| {
+            it.request == now.request && self.statements.contains(&it.statement.hash().to_string())
+        };
+        let Some(shown) = lock(&monitor.seen).find(was_shown) else { return Vec::new() };
+        let both = [&shown.statement, &now.statement];
+        let keys: BTreeSet<&str> = both.iter().flat_map(|it| it.lines()).map(|it| it.0).collect();
+        let difference = |key: &str| {
+            let only_in = |own: &Statement, other: &Statement| {
+                let others: BTreeSet<&str> = other.all(key).collect();
+                Vec::from_iter(own.all(key).filter(|it| !others.contains(it))).join(", ")
+            };
+            let (bound, now) = (only_in(both[0], both[1]), only_in(both[1], both[0]));
+            let change = format!("{key} was '{bound}', and is now '{now}'").into();
+            (bound != now).then(|| Difference { field: key.to_owned(), bound, now, change })
+        };
+        keys.into_iter().filter(|it| *it != "nonce").filter_map(difference).collect()
     }
 
     /// Splits the form of [`FormAction::ApproveAll`] into one for each promotion.
@@ -153,7 +196,7 @@ impl Submission {
         let accepted = client.change(Method::Post, "/v1/promotions", &request).await?;
         let signed = match accepted.outcome {
             Outcome::Promotion { id, people_missing: 1.. } if needs_signature => {
-                sign_request(id, &now.decision, client, key).await?
+                sign_request(id, &now.decision, self.reason(), client, key).await?
             }
             _ => None,
         };
@@ -188,15 +231,27 @@ impl Submission {
     }
 }
 
+impl BreakForm {
+    pub async fn send(&self, page: &PageAddress, console: &Console) -> Result<(), Failure> {
+        let snapshot = console.monitor.cluster().snapshot();
+        let copy = snapshot.as_ref().and_then(|it| Some((it, ScopeCopy::choose(it, page)?)));
+        let (snapshot, copy) = copy.ok_or_else(|| Failure::check("no node can be read"))?;
+        let (holder, path) = cold_holder(snapshot, &copy.scope.group, "breaks")?;
+        let _: BreakDecision = holder.send(&path, self.decision.clone().into()).await?;
+        console.sources.market.expire();
+        Ok(())
+    }
+}
+
 /// Approves requests, after checking all of them.
 async fn approve(
     forms: &[Submission],
     client: &CliClient,
-    key: &KeyFile,
+    console: &Console,
 ) -> Result<(Accepted, Option<ProposalId>), Failure> {
-    let mut statements = Vec::new();
+    let (key, mut statements) = (&console.signing_key, Vec::new());
     for form in forms {
-        statements.push(form.check(client).await?);
+        statements.push(form.check(client, &console.monitor).await?);
     }
     let mut last = None;
     for (form, statement) in forms.iter().zip(statements) {
@@ -214,6 +269,7 @@ async fn approve(
 async fn sign_request(
     id: PromotionId,
     shown: &Decision,
+    reason: Option<String>,
     client: &CliClient,
     key: &KeyFile,
 ) -> Result<Option<Accepted>, Failure> {
@@ -227,7 +283,7 @@ async fn sign_request(
     let Decision { scope, from, to, kind, .. } = shown.clone();
     let mut expected = Promotion { scope, from, to, kind, ..opened.promotion };
     expected.bound.plan = shown.plan.hash();
-    signing::sign_own(client, key, &Terms::promotion(&expected), |_| {}).await
+    signing::sign_own(client, key, &Terms::promotion(&expected), reason, |_| {}).await
 }
 
 fn missing_evidence_error() -> Failure {

@@ -12,8 +12,16 @@ const SCRIPT: &str = "text/javascript; charset=utf-8";
 const STYLE: Asset = ("console.css", CSS, include_str!("assets/console.css"));
 const ICON: Asset = ("icon.svg", "image/svg+xml", include_str!("assets/icon.svg"));
 
-pub const CONSOLE: [Asset; 3] =
-    [STYLE, ICON, ("console.js", SCRIPT, include_str!("assets/console.js"))];
+pub const CONSOLE: [Asset; 8] = [
+    STYLE,
+    ICON,
+    ("market.css", CSS, include_str!("assets/market.css")),
+    ("console.js", SCRIPT, include_str!("assets/console.js")),
+    ("patch.js", SCRIPT, include_str!("assets/patch.js")),
+    ("chart.js", SCRIPT, include_str!("assets/chart.js")),
+    ("lightweight-charts.js", SCRIPT, include_str!("assets/vendor/lightweight-charts.js")),
+    ("chart-licence.txt", "text/plain; charset=utf-8", include_str!("assets/vendor/LICENSE")),
+];
 pub const PHONE: [Asset; 3] = [STYLE, ICON, ("phone.js", SCRIPT, include_str!("assets/phone.js"))];
 
 /// Adds a route for each asset. `folder` ends in a slash.

@@ -83,6 +83,8 @@ struct Entry<V> {
     fetch: Option<JoinHandle<()>>,
     fetch_started_at: Instant,
     last_used_at: Instant,
+    /// A reader briefly waits for a value that is newer than this.
+    expired_at: Option<Instant>,
 }
 
 impl<V> Drop for Entry<V> {
@@ -101,19 +103,31 @@ impl<V: Send + Sync + 'static> ResponseCache<V> {
     where
         F: Future<Output = Result<V, Failure>> + Send + 'static,
     {
-        let (mut reading, started) = self.subscribe(key, fetch);
-        let is_usable =
-            |it: &Reading<V>| it.error.is_some() || it.value.is_some() && !it.is_stale();
+        let (mut reading, started, expired_at) = self.subscribe(key, fetch);
+        let is_usable = |it: &Reading<V>| {
+            it.error.is_some()
+                || it.value.is_some() && !it.is_stale() && Some(it.received_at) >= expired_at
+        };
         let _ =
             tokio::time::timeout_at(started + PLACEHOLDER_DELAY, reading.wait_for(is_usable)).await;
         reading.borrow().clone()
+    }
+
+    /// Makes every value due for a refresh, and abandons the fetches that began earlier.
+    pub fn expire(&self) {
+        let now = Instant::now();
+        for entry in lock(&self.entries).values_mut() {
+            entry.fetch.take().iter().for_each(JoinHandle::abort);
+            entry.expired_at = Some(now);
+            entry.reading.send_modify(|it| it.refresh_due_at = it.refresh_due_at.min(now));
+        }
     }
 
     fn subscribe<F>(
         &self,
         key: &str,
         fetch: impl FnOnce(Option<Arc<V>>) -> F,
-    ) -> (watch::Receiver<Reading<V>>, Instant)
+    ) -> (watch::Receiver<Reading<V>>, Instant, Option<Instant>)
     where
         F: Future<Output = Result<V, Failure>> + Send + 'static,
     {
@@ -125,7 +139,13 @@ impl<V: Send + Sync + 'static> ResponseCache<V> {
         }
         let entry = entries.entry(key.to_owned()).or_insert_with(|| {
             let (reading, now) = (watch::Sender::new(Reading::pending()), Instant::now());
-            Entry { reading, fetch: None, fetch_started_at: now, last_used_at: now }
+            Entry {
+                reading,
+                fetch: None,
+                fetch_started_at: now,
+                last_used_at: now,
+                expired_at: None,
+            }
         });
         let (last, now) = (entry.reading.borrow().clone(), Instant::now());
         if last.refresh_due_at <= now && entry.fetch.as_ref().is_none_or(JoinHandle::is_finished) {
@@ -140,7 +160,7 @@ impl<V: Send + Sync + 'static> ResponseCache<V> {
             }));
         }
         entry.last_used_at = now;
-        (entry.reading.subscribe(), entry.fetch_started_at)
+        (entry.reading.subscribe(), entry.fetch_started_at, entry.expired_at)
     }
 }
 

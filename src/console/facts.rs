@@ -70,6 +70,13 @@ pub fn target_checks<'a>(decision: &Decision, status: &'a Status) -> Vec<&'a Che
     split_checks(decision, status).1
 }
 
+/// Returns the checks of the target region's data that fail, as a phrase. One click must not accept these in passing.
+pub fn failed_checks(decision: &Decision, status: &Status) -> Option<String> {
+    let failed = target_checks(decision, status).into_iter().filter(|it| it.verdict == Verdict::No);
+    let names: Vec<&str> = failed.map(|it| it.check.as_str()).collect();
+    (!names.is_empty()).then(|| format!("the check {} fails", names.join(" and ")))
+}
+
 /// Returns whether a check of the promotion's target region fails only because the scope has no writer.
 pub fn waits_for_writer(decision: &Decision, status: &Status) -> bool {
     !split_checks(decision, status).0.is_empty()

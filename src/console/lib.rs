@@ -12,6 +12,7 @@ mod guard;
 mod monitor;
 mod page;
 mod public;
+mod seen;
 mod server;
 mod sources;
 mod trends;

@@ -1,19 +1,23 @@
 //! Polls every node independently, and chooses the view of the cluster that the pages show.
 
 use crate::cache::Reading;
-use cryptorun_core::model::promotion::Promotion;
+use crate::seen::{SeenStatement, SeenStatements};
+use cryptorun_core::model::promotion::{Kind, Promotion};
 use cryptorun_core::model::roster::Roster;
 use cryptorun_core::model::statement::{ProposalId, Statement};
 use cryptorun_core::model::users::{Person, Role};
+use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{
     Consistency, PromotionStatus, RegionStatus, RosterStatus, RuleStatus, SessionStatus,
     StatementStatus, Status, WhoAmI,
 };
+use cryptorun_platform::lock;
 use cryptorun_view::client::CliClient;
 use cryptorun_view::failure::Failure;
 use cryptorun_view::signing::differences;
 use futures_util::future::{join_all, try_join_all};
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -36,7 +40,7 @@ pub struct NodeSnapshot {
     pub me: WhoAmI,
     /// The open promotions, oldest first.
     pub promotions: Vec<PromotionStatus>,
-    /// The rule changes that await this user's approval.
+    /// The rule changes that await this user's approval, and the user's own.
     pub rules: Vec<RuleStatus>,
     /// The statements of all waiting requests. There are none while signed approvals are off.
     pub statements: Vec<StatementStatus>,
@@ -68,8 +72,17 @@ impl NodeSnapshot {
     /// Returns whether the user has `role` for a promotion. The result only decides which buttons to show; the cluster
     /// enforces the roles.
     pub fn has_role(&self, role: Role, promotion: &Promotion) -> bool {
-        let user = Person { grants: self.me.grants.clone() };
-        user.has_role(role, Some(&promotion.scope), Some(&promotion.to))
+        self.user().has_role(role, Some(&promotion.scope), Some(&promotion.to))
+    }
+
+    pub fn user(&self) -> Person {
+        Person { grants: self.me.grants.clone() }
+    }
+
+    /// Returns the region from which a request takes a scope without the holder's help.
+    pub fn lost_region(&self, request: ProposalId) -> Option<RegionName> {
+        let Promotion { kind, from, .. } = &self.promotion(request)?.promotion;
+        (*kind != Kind::Switchover).then(|| from.clone())
     }
 }
 
@@ -141,6 +154,7 @@ impl PolledCluster {
 pub struct Monitor {
     connect: Box<dyn Fn(Vec<String>) -> CliClient + Send + Sync>,
     cluster: watch::Sender<PolledCluster>,
+    pub seen: Mutex<SeenStatements>,
 }
 
 impl Monitor {
@@ -153,6 +167,7 @@ impl Monitor {
             .map(|endpoint| PolledNode { endpoint, reading: Reading::pending() });
         Self {
             connect: Box::new(connect),
+            seen: Mutex::default(),
             cluster: watch::Sender::new(PolledCluster { nodes: nodes.collect() }),
         }
     }
@@ -186,6 +201,13 @@ impl Monitor {
         loop {
             let last = self.cluster.borrow().nodes[index].reading.value.clone();
             let result = read_snapshot(&client, last.as_deref()).await;
+            for (snapshot, it) in
+                result.iter().flat_map(|it| it.statements.iter().map(move |one| (it, one)))
+            {
+                let (request, statement) = (it.request, it.statement.clone());
+                let lost_region = snapshot.lost_region(request);
+                lock(&self.seen).record(SeenStatement { request, statement, lost_region });
+            }
             self.cluster.send_modify(|it| it.nodes[index].reading.update(result, POLL_INTERVAL));
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -211,9 +233,8 @@ async fn read_snapshot(
         client.get("/v1/whoami?consistency=stale"),
         try_join_all(promotions),
     )?;
-    let rules = me
-        .rules
-        .iter()
+    let rules = BTreeSet::from_iter(me.rules.iter().chain(&me.requested))
+        .into_iter()
         .map(|id| async move { client.get(&format!("/v1/rules/{id}?consistency=stale")).await });
     let (rules, mut statements): (_, Vec<StatementStatus>) =
         tokio::try_join!(try_join_all(rules), client.get("/v1/statements?consistency=stale"))?;

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ViewKind {
     Overview,
+    Market,
     Approvals,
     Promotion,
     Data,
@@ -13,13 +14,14 @@ pub enum ViewKind {
 }
 
 impl ViewKind {
-    pub const ALL: [Self; 5] =
-        [Self::Overview, Self::Approvals, Self::Promotion, Self::Data, Self::Audit];
+    pub const ALL: [Self; 6] =
+        [Self::Overview, Self::Market, Self::Approvals, Self::Promotion, Self::Data, Self::Audit];
 
     /// Returns the view's URL path after the access token. All links are relative, so pages never contain the token.
     pub fn path(self) -> &'static str {
         match self {
             Self::Overview => "",
+            Self::Market => "market",
             Self::Approvals => "approvals",
             Self::Promotion => "promotion",
             Self::Data => "data",
@@ -30,6 +32,7 @@ impl ViewKind {
     pub fn title(self) -> &'static str {
         match self {
             Self::Overview => "Overview",
+            Self::Market => "Market",
             Self::Approvals => "Approvals",
             Self::Promotion => "Promotions",
             Self::Data => "Data",
@@ -61,10 +64,15 @@ impl PageAddress {
     }
 
     pub fn link(&self) -> String {
+        self.link_at(self.view.path())
+    }
+
+    /// Returns a link with this page's query.
+    pub fn link_at(&self, path: &str) -> String {
         let given = self.query.iter().filter(|(_, value)| !value.is_empty());
         let pairs: Vec<String> =
             given.map(|(name, value)| format!("{}={}", query(name), query(value))).collect();
         let separator = if pairs.is_empty() { "" } else { "?" };
-        format!("./{}{separator}{}", self.view.path(), pairs.join("&"))
+        format!("./{path}{separator}{}", pairs.join("&"))
     }
 }

@@ -1,19 +1,21 @@
 //! The console's routes. Each view is a page, and the same address streams its updates as server-sent events.
 
-use crate::actions::Submission;
+use crate::actions::{BreakForm, Submission};
 use crate::assets;
 use crate::guard::{self, AccessToken};
 use crate::monitor::Monitor;
 use crate::page::{PageAddress, ViewKind};
 use crate::sources::PageSources;
+use crate::sources::market::ScopeCopy;
 use crate::trends::{self, Trends};
+use crate::views::market::chart::ChartChoices;
 use crate::views::{self, Rejection};
 use axum::extract::{DefaultBodyLimit, Form, Query, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::sse::{Event, Sse};
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use axum::routing::{MethodRouter, get};
-use axum::{Router, middleware};
+use axum::{Json, Router, middleware};
 use cryptorun_view::exit::Exit;
 use cryptorun_view::failure::Failure;
 use cryptorun_view::signing::KeyFile;
@@ -65,7 +67,7 @@ pub fn router(console: Arc<Console>, token: AccessToken) -> Router {
     for view in ViewKind::ALL {
         router = router.route(&format!("{home}{}", view.path()), handlers(view));
     }
-    assets::serve(router, &home, &assets::CONSOLE)
+    assets::serve(router.route(&format!("{home}candles"), get(candles)), &home, &assets::CONSOLE)
         .fallback((StatusCode::NOT_FOUND, "the console has no such page\n"))
         .layer(DefaultBodyLimit::max(FORM_BYTES_MAX))
         .layer(middleware::from_fn_with_state(token, guard::admit))
@@ -78,6 +80,7 @@ fn handlers(view: ViewKind) -> MethodRouter<Arc<Console>> {
     });
     match view {
         ViewKind::Approvals => read.post(submit),
+        ViewKind::Market => read.post(decide_break),
         _ => read,
     }
 }
@@ -113,21 +116,49 @@ async fn submit(
     Form(submission): Form<Submission>,
 ) -> Response {
     let page = PageAddress { view: ViewKind::Approvals, query };
-    let failure =
-        match submission.send(&page, &console.monitor.client(), &console.signing_key).await {
-            Ok((index, result)) => {
-                console.monitor.wait_for(index).await;
-                return Redirect::to(&result.link()).into_response();
-            }
-            Err(failure) => failure,
-        };
-    let status = match (&failure, failure.exit()) {
+    match submission.send(&page, &console).await {
+        Ok((index, result)) => {
+            console.monitor.wait_for(index).await;
+            Redirect::to(&result.link()).into_response()
+        }
+        Err(failure) => {
+            reject(&console, &page, Rejection { submission: Some(submission), failure }).await
+        }
+    }
+}
+
+async fn decide_break(
+    State(console): Shared,
+    Query(query): Parameters,
+    Form(form): Form<BreakForm>,
+) -> Response {
+    let page = PageAddress { view: ViewKind::Market, query };
+    match form.send(&page, &console).await {
+        Ok(()) => Redirect::to(&page.link()).into_response(),
+        Err(failure) => reject(&console, &page, Rejection { submission: None, failure }).await,
+    }
+}
+
+/// Returns the points of the market page's chart. The page itself says why there are none.
+async fn candles(State(console): Shared, Query(query): Parameters) -> Response {
+    let page = PageAddress { view: ViewKind::Market, query };
+    let points = async {
+        let snapshot = console.monitor.cluster().snapshot()?;
+        let choices = ChartChoices::of(&page, snapshot.status.at.wall);
+        let read =
+            choices.read(&console.sources.market, &ScopeCopy::choose(&snapshot, &page)?).await;
+        Some(choices.points(&*read?.value?))
+    };
+    Json(points.await).into_response()
+}
+
+async fn reject(console: &Console, page: &PageAddress, rejection: Rejection) -> Response {
+    let status = match (&rejection.failure, rejection.failure.exit()) {
         (Failure::Refused(problem), _) => {
             StatusCode::from_u16(problem.status).unwrap_or(StatusCode::CONFLICT)
         }
         (_, Exit::Usage) => StatusCode::BAD_REQUEST,
         _ => StatusCode::SERVICE_UNAVAILABLE,
     };
-    let rejection = Rejection { submission, failure };
-    (status, Html(views::document(&console, &page, Some(&rejection)).await)).into_response()
+    (status, Html(views::document(console, page, Some(&rejection)).await)).into_response()
 }

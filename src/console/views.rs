@@ -11,12 +11,13 @@ mod evidence;
 mod heat_map;
 mod incidents;
 mod layout;
+pub mod market;
 mod move_scope;
 mod nodes;
 mod overview;
 pub mod phone;
 mod promotion;
-mod scan;
+mod readiness;
 mod topology;
 mod widgets;
 
@@ -29,7 +30,7 @@ use maud::html;
 
 /// A rejected form submission. The page shows the error and keeps the reason that the user typed.
 pub struct Rejection {
-    pub submission: Submission,
+    pub submission: Option<Submission>,
     pub failure: Failure,
 }
 
@@ -40,10 +41,19 @@ pub async fn document(
     rejection: Option<&Rejection>,
 ) -> String {
     let (cluster, sources) = (console.monitor.cluster(), &console.sources);
+    let mut address = page.clone();
     let content = match (cluster.snapshot(), page.view) {
         (None, _) => html! {},
-        (Some(snapshot), ViewKind::Overview) => {
-            overview::render(&snapshot, cluster.connection(), &console.trends.borrow())
+        (Some(snapshot), ViewKind::Overview) => overview::render(
+            &snapshot,
+            &console.user.as_str().into(),
+            cluster.connection(),
+            &console.trends.borrow(),
+        ),
+        (Some(snapshot), ViewKind::Market) => {
+            let content;
+            (content, address) = market::render(&sources.market, &snapshot, page).await;
+            content
         }
         (Some(snapshot), ViewKind::Approvals) => {
             approvals::render(console, &snapshot, page, rejection).await
@@ -54,6 +64,6 @@ pub async fn document(
         (Some(snapshot), ViewKind::Data) => data::render(&sources.market, &snapshot, page).await,
         (Some(snapshot), ViewKind::Audit) => audit::render(&sources.audit, &snapshot, page).await,
     };
-    escape_hidden(&layout::render(&console.user, &cluster, page, rejection, &content).0)
+    escape_hidden(&layout::render(&console.user, &cluster, &address, rejection, &content).0)
         .into_owned()
 }

@@ -143,6 +143,9 @@ pub struct WhoAmI {
     /// The rule changes that wait for the caller's approval.
     #[serde(default)]
     pub rules: Vec<RuleId>,
+    /// The caller's own rule changes that still wait.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub requested: Vec<RuleId>,
     /// The node's clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wall: Option<WallTime>,

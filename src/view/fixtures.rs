@@ -300,6 +300,7 @@ pub fn promotion() -> Promotion {
         ended: None,
     };
     Promotion {
+        waived_approvals: 0,
         id: PromotionId(3),
         kind: Kind::Switchover,
         scope: warm_scope(),
@@ -388,6 +389,7 @@ pub fn promotion_status(promotion: Promotion) -> PromotionStatus {
         differences: Vec::new(),
         silence: None,
         rung: Vec::new(),
+        needs_review: false,
         promotion,
     }
 }

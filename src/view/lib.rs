@@ -2,7 +2,7 @@
 //!
 //! [`args`], [`contexts`] and [`client`] connect to a cluster. [`workers`], [`slo`] and [`audit`] combine several
 //! requests into one result. [`render`] turns results into text, and [`failure`] and [`exit`] describe errors.
-//! [`signing`] checks and signs the statements of requests.
+//! [`signing`] checks and signs the statements of requests, and [`scan`] defines the ranking of pairs.
 
 pub mod args;
 pub mod audit;
@@ -13,6 +13,7 @@ pub mod failure;
 #[cfg(any(test, feature = "fixtures"))]
 pub mod fixtures;
 pub mod render;
+pub mod scan;
 pub mod signing;
 pub mod slo;
 pub mod terminal;

@@ -85,6 +85,7 @@ pub async fn sign_own(
     client: &CliClient,
     file: &KeyFile,
     terms: &Terms,
+    reason: Option<String>,
     mut show: impl FnMut(&CheckedStatement),
 ) -> Result<Option<Accepted>, Failure> {
     // An idempotency key from the command line belongs to the request.
@@ -96,7 +97,7 @@ pub async fn sign_own(
         }
         counts
     };
-    let signed = sign_if(&client, file, (terms, Purpose::Approve), None, accept).await;
+    let signed = sign_if(&client, file, (terms, Purpose::Approve), reason, accept).await;
     signed.map_err(|failure| not_signed(terms.request(), &failure))
 }
 

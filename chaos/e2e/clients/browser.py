@@ -10,7 +10,7 @@ from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
 
 from world import REPOSITORY, Demo, Failure, Started, check, wait_for
 
-VIEWS = {"overview": "", "approvals": "approvals", "promotion": "promotion", "data": "data", "audit": "audit"}
+VIEWS = {"overview": "", **{it: it for it in ("market", "approvals", "promotion", "data", "audit")}}
 AXE = REPOSITORY / "target/browser/node_modules/axe-core/axe.min.js"
 SCREENSHOTS = REPOSITORY / "target/console-screenshots"
 TAB_STOPS_MAX = 60
@@ -21,7 +21,8 @@ PHONE_WIDTH = 390
 def chromium() -> Iterator[Browser]:
     expect.set_options(timeout=60_000)
     with sync_playwright() as playwright:
-        yield playwright.chromium.launch(executable_path=shutil.which("chromium"))
+        # The approval page's certificate is self-signed.
+        yield playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--ignore-certificate-errors"])
 
 
 class Tab:

@@ -4,8 +4,10 @@ import json
 import re
 import statistics
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from itertools import islice
 from pathlib import Path
 
 from browser import VIEWS, Console, chromium
@@ -14,6 +16,7 @@ from world import Demo, check, demo
 AUDIT_ENTRIES = 100_000
 CLIENTS = 8
 ROUNDS = 5
+MINUTES = 3
 WATCH_S = 20
 # Each page's path, and the element that makes it usable.
 PAGES = {
@@ -21,7 +24,8 @@ PAGES = {
     "approvals": (VIEWS["approvals"], "#plan-form"),
     "promotion": (VIEWS["promotion"], ".timeline"),
     "data": (VIEWS["data"], "#heat"),
-    "data, filtering the scan": ("data?sort=turnover_24h&min_turnover=1&traded_within=1d", "#scan-table"),
+    "market": (VIEWS["market"], "#scan-table"),
+    "market, filtered": ("market?sort=turnover_24h&min_turnover=1&traded_within=1d", "#scan-table"),
     "audit": (VIEWS["audit"], "#audit"),
     "audit, searching every entry": ("audit?search=switchover", "#audit"),
 }
@@ -53,6 +57,18 @@ def load(console: Console, path: str, selector: str) -> tuple[float, float]:
     return usable, time.perf_counter() - begun
 
 
+def minute_delays(world: Demo, console: Console) -> Iterator[float]:
+    console.open("market")
+    addresses = dict(it.split("=") for it in world.identity("ana")["CRYPTORUN_WORKERS"].split(","))
+    connection = world.connection(addresses[world.scope("warm/global")["holder"]])
+    connection.request("GET", "/v1/data/stream?events=scans")
+    for line in islice((it for it in connection.getresponse() if b"finished_to" in it), MINUTES):
+        begun, finished = time.perf_counter(), int(re.findall(rb'"finished_to":(\d+)', line)[0])
+        minute = time.strftime("%H:%M:%S", time.gmtime(finished / 1000))
+        console.page.wait_for_function("it => document.getElementById('minute').textContent === it", arg=minute)
+        yield time.perf_counter() - begun
+
+
 def run(program: Path, symbols: int) -> None:
     with demo(program, "--rtt=1/1/1", f"--pairs={symbols}") as world, chromium() as browser:
         world.switchover("us-west-2", "warm/global")
@@ -67,8 +83,9 @@ def run(program: Path, symbols: int) -> None:
                 flush=True,
             )
             console.page.wait_for_timeout(WATCH_S * 1000)
-        for path, selector in (("data", "#pager"), ("audit", "#verdict")):
+        for path, selector in (("market", "#count"), ("audit", "#verdict")):
             console.open(path)
             print(console.page.inner_text(selector).splitlines()[0])
+        print(f"a new minute appears {statistics.median(minute_delays(world, console)):.2f} s after its event (median)")
         peak = re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{console.process.pid}/status").read_text())[0]
         print(f"peak memory of the console: {int(peak) // 1024} MB")

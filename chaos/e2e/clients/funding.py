@@ -1,11 +1,12 @@
 """Compares the stored funding rates, and the scan's use of them, with the simulated venues' own lists.
 
-Meanwhile OKX changes its interval to seconds, the holder is killed, and the holder is restarted. Afterwards the funding
+Meanwhile OKX changes its interval to seconds, the scope fails over, and its holder is restarted. Afterwards the funding
 venues, and one spot venue, refuse a region.
 """
 
 import json
 import math
+import os
 import statistics
 import time
 import warnings
@@ -21,7 +22,7 @@ from oracle.venue_lists import VenueLists
 from world import REGIONS, Demo, check, demo, wait_for
 
 VENUES = ["kraken-futures", "hyperliquid", "okx-swap"]
-EAST, WEST, EUROPE = REGIONS
+EAST, WEST, _ = REGIONS
 COLD, PAIRS = "cold/global", 5
 INTERVAL_SECONDS, BLOCK_MS = 7, 600_000
 FUNDING_COLUMNS = ["funding_rate", "funding_z", "funding_venues", "open_interest_change_24h"]
@@ -36,12 +37,12 @@ class Rate(NamedTuple):
 class World:
     def __init__(self, world: Demo) -> None:
         self.demo = world
-        venue = json.loads((world.data / "demo.json").read_text())["venue"]
+        venue = next(it for it in world.processes() if it["role"] == "venue")["addresses"]
         self.rest, self.control = venue["rest"], venue["control"]
-        self.bundle = Path(world.identity("ana")["CRYPTORUN_CERT"]).parent
+        os.environ.update(world.identity("ana"))
 
     def market(self, region: str = EAST) -> cryptorun.Market:
-        return cryptorun.connect(self.bundle, region=region)
+        return cryptorun.connect(region=region)
 
     def stored(self, region: str = EAST) -> dict[tuple[str, str, str], list[dict[str, Any]]]:
         """Returns the rows by venue, spot pair and contract."""
@@ -101,7 +102,7 @@ def run(program: Path) -> None:
 
 
 def record_funding(config: dict[str, Any]) -> None:
-    next(it for it in config["scopes"] if it["id"] == COLD)["listing"].update(funding=True, lookback=3 * DAY * 1000)
+    config["market"]["scopes"][COLD].update(funding=True, lookback=3 * DAY * 1000)
 
 
 def has_history(world: World) -> bool:
@@ -113,15 +114,11 @@ def has_history(world: World) -> bool:
 def disturb(world: World) -> None:
     call(world.control, "/fault", {"fault": "funding_interval", "seconds": INTERVAL_SECONDS})
     world.await_rates("of the new interval")
-    world.demo.run("lab", "kill", f"worker-{EAST}")
-    move = ["replication", "failover", "--tier", COLD, "--to", WEST, "--execute", "--reason", "scenario"]
-    wait_for("plan of a failover", lambda: world.demo.attempt(*move[:6]).returncode == 0, 90)
-    world.demo.approve("P", world.demo.run(*move, codes=(0, 6)))
-    wait_for("failover", lambda: world.demo.scope(COLD)["holder"] == WEST, 90)
+    world.demo.run("lab", "kill", "--keep-down", f"worker-{EAST}")
+    holder = wait_for("failover", lambda: (it := world.demo.scope(COLD)["holder"]) != EAST and it, 90)
     world.demo.run("lab", "start", f"worker-{EAST}")
     world.await_rates("after the failover")
-    world.demo.run("lab", "kill", f"worker-{WEST}")
-    world.demo.run("lab", "start", f"worker-{WEST}")
+    world.demo.run("lab", "kill", f"worker-{holder}")
     world.await_rates("after the restart")
 
 
@@ -147,13 +144,17 @@ def check_past_factors(world: World) -> None:
     tracks: dict[str, list[list[tuple[int, Rate]]]] = {}
     for (venue, symbol, contract), rows in world.stored().items():
         known = {to_ms(it["time"]): to_ms(it["known_at"]) for it in rows}
-        tracks.setdefault(symbol, []).append([(known[it.ms], it) for it in world.listed(venue, contract) if it.ms in known])
+        tracks.setdefault(symbol, []).append(
+            [(known[it.ms], it) for it in world.listed(venue, contract) if it.ms in known]
+        )
     past = world.market().factors(venues="kraken", since="2d", every="15m").to_arrow().to_pylist()
     wrong = []
     for row in past:
         expected = funding_factors(tracks[row["symbol"]], to_ms(row["as_of"]))
         found = [row[it] for it in FUNDING_COLUMNS[:3]]
-        if not all(it is not None and math.isclose(it, true, abs_tol=1e-9) for it, true in zip(found, expected, strict=True)):
+        if not all(
+            it is not None and math.isclose(it, true, abs_tol=1e-9) for it, true in zip(found, expected, strict=True)
+        ):
             wrong.append((row["symbol"], row["as_of"], found, expected))
     check(f"{len(past)} past rows use only the rates that were known", len(past) > 100 and not wrong, wrong[:3])
     latest = world.market().factors(venues="kraken").to_pandas()
@@ -173,7 +174,7 @@ def funding_factors(tracks: list[list[tuple[int, Rate]]], ms: int) -> list[float
 
 def check_blocked_funding(world: World) -> None:
     wait_for("healthy cluster", lambda: world.demo.attempt("status", "--check").returncode == 0, 180)
-    incidents = world.demo.run("incident", "list", "--all", "-o", "json")
+    incidents = world.demo.run("audit", "list", "--search", "incident", "-o", "csv")
     holder = world.demo.scope(COLD)["holder"]
     for venue, status in zip(VENUES, [503, 451, 403], strict=True):
         call(world.control, "/fault", {"fault": "block_funding", "venue": venue, "status": status, "ms": BLOCK_MS})
@@ -184,18 +185,18 @@ def check_blocked_funding(world: World) -> None:
         frames = list(islice(scans, 2))
     is_whole = all(len(it) == PAIRS and it.current.all() and it.return_1h.notna().all() for it in frames)
     check("the scan goes on without the funding venues", is_whole, frames)
-    status = world.demo.attempt("status", "--check")
-    check("no check fails", status.returncode == 0, status.stdout)
-    opened = {it["id"] for it in json.loads(world.demo.run("incident", "list", "--all", "-o", "json"))}
-    check("no incident opens", opened == {it["id"] for it in json.loads(incidents)}, opened)
+    checked = world.demo.attempt("status", "--check")
+    check("no check fails", checked.returncode == 0, checked.stdout)
+    later = world.demo.run("audit", "list", "--search", "incident", "-o", "csv")
+    check("no incident opens", later.count(",incident,") == incidents.count(",incident,") > 0, later)
 
 
 def check_refused_region(world: World) -> None:
     def follow(config: dict[str, Any]) -> None:
-        for scope in config["scopes"]:
-            if scope["id"].endswith("/global"):
-                scope["listing"]["venues"].append("binance.com")
-                scope["listing"]["symbols"].append("BTC/USDT")
+        for name, scope in config["market"]["scopes"].items():
+            if name.endswith("/global"):
+                scope["venues"].append("binance.com")
+                scope["symbols"].append("BTC/USDT")
 
     for region in (EAST, WEST):
         block = {"fault": "block", "venue": "binance.com", "region": region, "status": 451, "ms": BLOCK_MS}
@@ -208,7 +209,9 @@ def check_refused_region(world: World) -> None:
 
     def ids(region: str) -> list[int]:
         time.sleep(1)
-        trades = world.market(region).trades("BTC/USDT", venues="binance.com", since=since * 1000, until=(since + 10) * 1000)
+        trades = world.market(region).trades(
+            "BTC/USDT", venues="binance.com", since=since * 1000, until=(since + 10) * 1000
+        )
         return sorted(trades.to_pandas().id)
 
     time.sleep(21)

@@ -18,7 +18,11 @@ from world import check, wait_for
 DELISTED_AT = round(datetime(2025, 10, 28, tzinfo=UTC).timestamp())
 # The moments at which the first host runs. A suspended pair counts as delisted after a day.
 STAGES = [DELISTED_AT + hours * HOUR for hours in (-20, -2, 30)]
-VENUE, RULE = "binance.com", ["--symbols=*/USDT", "--top=60", "--min-turnover=100k"]
+# The first host is off between the stages, so it could fill a free place later than the replay does. These pairs'
+# turnovers are far enough apart for both to choose the same pair.
+ASSETS = ["BTC", "TRX", "ARB", "FIL", "COMP", "LENEX", "DOVEX", "VUZEX", "BAVIS", "SONON", "LOZIS"]
+PATTERNS = [f"{it}*/USDT" for it in ASSETS]
+VENUE, RULE = "binance.com", [f"--symbols={','.join(PATTERNS)}", "--top=7"]
 WAIT_SECONDS_MAX = 400
 
 
@@ -54,15 +58,20 @@ def run(program: Path) -> None:
     with one_host(program) as host:
         market = start(host, DELISTED_AT + 3 * DAY, "1d")
         wait_for("universe", lambda: members(market), WAIT_SECONDS_MAX)
-        market.fetch("*/USDT", since="8d")
+        # A member keeps its place against somewhat larger pairs, so both hosts must first apply the rule at one time.
+        market.fetch(PATTERNS, since=(STAGES[0] - DAY) * 1000)
         for at, expected in recorded.items():
             found = members(market, at)
             check(f"the {len(found)} reconstructed members are the recorded ones", found == expected, found ^ expected)
-        past = market.factors(since="5d", every="4h")
+        past = market.factors(since="3d", every="4h")
         rows = past.to_pandas()
         check("past factors have the membership, marked as reconstructed", rows.in_universe.notna().all(), rows)
         check("the warning counts the delisted pairs", "were delisted" in " ".join(past.warnings), past.warnings)
         pairs = market.pairs().to_pandas().set_index("symbol")
         days = set(pairs.first_candle[sorted(listed)])
-        check("the list of pairs has the day of the listing", days == {datetime.fromtimestamp(DELISTED_AT - DAY, UTC)}, days)
+        check(
+            "the list of pairs has the day of the listing",
+            days == {datetime.fromtimestamp(DELISTED_AT - DAY, UTC)},
+            days,
+        )
         check("and the delisted pairs", not pairs.trading[sorted(delisted)].any(), pairs)

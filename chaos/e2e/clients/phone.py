@@ -1,6 +1,7 @@
 """Approval from a phone, against a real demo: enrollment, a rule change, a lost region, and the page's refusals."""
 
 import json
+import os
 import re
 import subprocess
 import threading
@@ -43,8 +44,28 @@ def request(world: Demo, *arguments: str, by: str = "ana") -> str:
     return str(re.findall(r"\bR-\d+", world.run(*arguments, "--reason", "scenario", by=by, codes=(0, 6)))[0])
 
 
-def start_page(world: Demo, port: int) -> Started:
-    """Sets the page up as docs/phone.md says, with a webhook that receives the notices."""
+def start_proxy(world: Demo, port: int) -> str:
+    """Starts nginx, which ends TLS for the page on the next port. Returns the origin."""
+    key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-keyout", "proxy.key"]
+    name = ["-subj", "/CN=localhost", "-addext", "subjectAltName=DNS:localhost"]
+    openssl = ["openssl", "req", "-x509", *key, *name, "-out", "proxy.pem"]
+    subprocess.run(openssl, cwd=world.folder, check=True, capture_output=True)
+    os.environ["SSL_CERT_FILE"] = str(world.folder / "proxy.pem")
+    folders = "".join(f"{it}_temp_path {it};" for it in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
+    (world.folder / "nginx.conf").write_text(f"""
+        daemon off; master_process off; pid nginx.pid; events {{}}
+        http {{ access_log off; {folders} server {{
+            listen 127.0.0.1:{port} ssl; ssl_certificate proxy.pem; ssl_certificate_key proxy.key;
+            location / {{ proxy_pass http://127.0.0.1:{port + 1}; proxy_set_header Host $http_host; }}
+        }} }}""")
+    world.start(["nginx", "-p", str(world.folder), "-e", "stderr", "-c", "nginx.conf"])
+    return f"https://localhost:{port}"
+
+
+def start_page(world: Demo) -> tuple[Started, str]:
+    """Sets the page up behind a reverse proxy as docs/phone.md says, with a webhook that receives the notices."""
+    port = free_ports()
+    origin = start_proxy(world, port)
     hook = ThreadingHTTPServer(("127.0.0.1", 0), Webhook)
     threading.Thread(target=hook.serve_forever, daemon=True).start()
     drivers = {"hook": {"webhook": f"http://127.0.0.1:{hook.server_port}/"}}
@@ -52,7 +73,7 @@ def start_page(world: Demo, port: int) -> Started:
     world.configure(lambda config: config["people"].update({f"service:{SERVICE}": {"grants": [{"role": "reader"}]}}))
     identity = re.sub(r"/person/(.*)/ana$", rf"/service/\1/{SERVICE}", world.spiffe("ana"))
     world.run("pki", "issue", str(world.data / "pki/authority"), identity, SERVICE)
-    public = ["console", "--public", "--listen", f"127.0.0.1:{port}"]
+    public = ["console", "--public", "--listen", f"127.0.0.1:{port + 1}"]
     service = [*public, "--cert", f"{SERVICE}/cert.pem", "--key", f"{SERVICE}/key.pem"]
     for cause, arguments in {
         "a service's certificate": public,
@@ -61,11 +82,11 @@ def start_page(world: Demo, port: int) -> Started:
     }.items():
         refused = world.attempt(*arguments)
         check(f"the page does not start: {cause}", refused.returncode == 2 and cause in refused.stderr, refused)
-    world.approve("R", request(world, "roster", "set", "--approval-page", f"http://localhost:{port}"))
+    world.approve("R", request(world, "roster", "set", "--approval-page", origin))
     page = world.start(["cryptorun", *service], "ana")
     wait_for("approval page", lambda: "Serving" in page.output() or page.poll() is not None)
     check("the page starts with a reader's certificate", page.poll() is None, page.output())
-    return page
+    return page, origin
 
 
 def create_passkey(phone: Phone) -> str:
@@ -203,9 +224,8 @@ def refuses_foreign_requests(phone: Phone) -> None:
 
 def run(program: Path) -> None:
     with demo(program, "--fast", "--pairs=2", "--no-history") as world, chromium() as browser:
-        port = free_ports()
-        page = start_page(world, port)
-        ben, stranger = (Phone(browser, f"http://localhost:{port}") for _ in range(2))
+        page, origin = start_page(world)
+        ben, stranger = (Phone(browser, origin) for _ in range(2))
         refuses_foreign_requests(stranger)
         key = enroll(world, ben)
         rule_change(world, ben, stranger, key)

@@ -44,9 +44,12 @@ PARTS: dict[str, tuple[str, str, list[int]]] = {
     "research-bench": ("research_bench", "run", [40]),
     "sparse-bench": ("read_bench", "sparse", [200]),
     "console": ("console", "run", []),
+    "market-page": ("market_page", "run", []),
+    "operations-pages": ("operations_pages", "run", []),
     "phone": ("phone", "run", []),
     "console-bench": ("console_bench", "run", [1000]),
     "screenshot": ("console", "screenshot", []),
+    "market-screenshot": ("market_page", "screenshot", []),
     "readme": ("readme", "run", []),
     "dashboard": ("dashboard", "run", []),
 }

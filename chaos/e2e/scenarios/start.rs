@@ -261,8 +261,8 @@ async fn check_healthy(laptop: &Laptop, name: &str) {
 async fn check_console(address: &str) -> Result {
     let (host, path) = address.split_at(address.find('/').or_fail(address)?);
     let host: SocketAddr = host.parse()?;
-    let (status, _) = http::get_text(host, path.trim_end_matches("#scan"), HTTP_TIMEOUT).await?;
-    check("the printed address opens the scan", path.ends_with("/data#scan"), path);
+    let (status, _) = http::get_text(host, path, HTTP_TIMEOUT).await?;
+    check("the printed address opens the scan", path.ends_with("/market"), path);
     check("the console answers on loopback", status == 200 && host.ip().is_loopback(), status);
     Ok(())
 }

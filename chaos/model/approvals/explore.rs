@@ -133,7 +133,7 @@ impl Model for ApprovalModel {
                 self.deny_or_cancel(&mut state, identity, id, &deny)?;
             }
             Action::Cancel { identity, id } => {
-                let cancel = Command::Cancel(Cancel { promotion: PromotionId(id) });
+                let cancel = Command::Cancel(Cancel { promotion: PromotionId(id), reason: None });
                 self.deny_or_cancel(&mut state, identity, id, &cancel)?;
             }
             Action::Wait { log, wall } => {

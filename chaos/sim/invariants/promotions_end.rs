@@ -69,7 +69,7 @@ impl Invariant for PromotionsEnd {
                 };
             }
             Event::Acknowledged { command, committed, .. } if committed.answer.is_ok() => {
-                if let Command::Cancel(Cancel { promotion })
+                if let Command::Cancel(Cancel { promotion, .. })
                 | Command::Deny(Deny { promotion, .. }) = command
                 {
                     self.withdrawn.insert(*promotion);

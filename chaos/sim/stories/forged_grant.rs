@@ -123,7 +123,7 @@ async fn collect_signatures(
             let signed = run.query_leader(read).flatten();
             if let Some(id) = id {
                 let cancel = run.call_as(grantee, "ana", move |api, ana, key| async move {
-                    api.cancel(&ana, Some(&key), id).await
+                    api.cancel(&ana, Some(&key), id, Default::default()).await
                 });
                 cancel.await;
             }

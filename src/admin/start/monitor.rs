@@ -78,7 +78,7 @@ impl Monitor<'_> {
             && let Some(address) = console_address(&console)
         {
             self.announced_console = Some(console.starts);
-            self.progress.print(&format!("console: {address}data#scan"));
+            self.progress.print(&format!("console: {address}market"));
         }
     }
 

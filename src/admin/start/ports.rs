@@ -10,6 +10,7 @@ use std::time::Duration;
 
 /// The distance between the node's first port and that of the simulated venues.
 pub const VENUE_PORT_OFFSET: u16 = 15;
+pub const CONSOLE_PORT_OFFSET: u16 = 18;
 const BLOCK_SIZE: u16 = 20;
 const BLOCKS_SEARCHED: u16 = 50;
 /// The processes of a killed `start` hold their ports for a moment longer than it holds its lock.
@@ -41,7 +42,8 @@ pub fn loopback(port: u16) -> SocketAddr {
 
 fn check_free(base: u16) -> Result<(), String> {
     let firsts = [0, WORKER_PORT_OFFSET, VENUE_PORT_OFFSET].map(|offset| base + offset);
-    firsts.into_iter().flat_map(|first| first..first + 3).try_for_each(|port| {
+    let ports = firsts.into_iter().flat_map(|first| first..first + 3);
+    ports.chain([base + CONSOLE_PORT_OFFSET]).try_for_each(|port| {
         listen(loopback(port)).map(drop).map_err(|error| match error.kind() {
             io::ErrorKind::AddrInUse => {
                 let owner = describe_port_owner(port);

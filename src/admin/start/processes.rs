@@ -3,7 +3,7 @@
 use super::deployment::LocalDeployment;
 use super::failed;
 use super::folder::DataFolder;
-use super::ports::{VENUE_PORT_OFFSET, loopback};
+use super::ports::{CONSOLE_PORT_OFFSET, VENUE_PORT_OFFSET, loopback};
 use cryptorun_platform::clock::SystemClock;
 use cryptorun_platform::supervisor::{
     ChildSettings, KillSignal, ProcessStatus, Supervisor, SupervisorSettings,
@@ -70,7 +70,8 @@ impl Processes {
             ("KEY", path(client.key)),
         ];
         let env = env.map(|(name, value)| (format!("CRYPTORUN_{name}"), value)).into();
-        self.start(ChildSettings { env, ..self.child(CONSOLE, [CONSOLE], 0) }).await
+        let port = format!("--port={}", deployment.base_port + CONSOLE_PORT_OFFSET);
+        self.start(ChildSettings { env, ..self.child(CONSOLE, [CONSOLE, &port], 0) }).await
     }
 
     /// Restarts the console, which loads its certificate only once.

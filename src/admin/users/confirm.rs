@@ -259,7 +259,7 @@ async fn sign(
         .unwrap_or_else(|| enroll(Some(tls)));
     let (file, terms) =
         (KeyFile::locate(&issuer.client_args)?, Terms::OwnRule(id, RuleDiff::Roster(change)));
-    signing::sign_own(client, &file, &terms, |_| {}).await.map(drop)
+    signing::sign_own(client, &file, &terms, None, |_| {}).await.map(drop)
 }
 
 /// Returns the key in a signing request, as the roster names it for this identity.

@@ -107,7 +107,10 @@ pub async fn sign_rule(
         latest.outcome = Outcome::Rule { id, people_missing: before.people_missing };
         let (file, screen) = (context.key_file()?, &mut context.screen);
         let show = |checked: &CheckedStatement| print_derived_terms(checked, screen);
-        match signing::sign_own(&context.client, &file, &Terms::OwnRule(id, change), show).await? {
+        let reason = before.rule.reason.as_ref().map(|it| it.raw().to_owned());
+        match signing::sign_own(&context.client, &file, &Terms::OwnRule(id, change), reason, show)
+            .await?
+        {
             Some(signed) => {
                 let after = rules::fetch(id, Some(signed.index), context).await;
                 (latest, state) = (signed, after.map_or(state, |it| it.rule.state));
@@ -141,8 +144,14 @@ pub async fn sign_promotion(
     let show = |_: &CheckedStatement| {
         screen.print_stderr(format_args!("signing {id}: plan {plan}, loss limit {loss}"));
     };
-    let signed =
-        signing::sign_own(&context.client, &file, &Terms::promotion(promotion), show).await?;
+    let signed = signing::sign_own(
+        &context.client,
+        &file,
+        &Terms::promotion(promotion),
+        promotion.reason.as_ref().map(|it| it.raw()),
+        show,
+    )
+    .await?;
     if signed.is_none() && promotion.approvals.is_empty() {
         note_no_approval(ProposalId::Promotion(*id), context);
     }

@@ -219,6 +219,7 @@ async fn deny_pause_and_emergency_need_a_reason() {
 #[tokio::test]
 async fn approve_without_id_lists_pending_approvals() {
     let me = WhoAmI {
+        requested: Vec::new(),
         local_age: None,
         wall: None,
         spiffe: "spiffe://demo/cryptorun/demo/person/-/ben".to_owned(),

@@ -42,6 +42,7 @@ async fn node(credentials: &Path) -> SocketAddr {
     let addr = listener.addr();
     let me = async |ConnectInfo(peer): ConnectInfo<Peer>| {
         Json(WhoAmI {
+            requested: Vec::new(),
             local_age: None,
             wall: None,
             spiffe: peer.id.to_string(),

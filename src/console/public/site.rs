@@ -4,16 +4,14 @@
 
 use super::relay::RelayLimit;
 use super::{SERVICE_HINT, cannot_serve};
-use crate::cache::{Reading, ResponseCache};
 use crate::monitor::{Connection, Monitor, NodeSnapshot};
+use crate::seen::SeenStatement;
 use crate::sources::promotions::PromotionSource;
-use cryptorun_core::model::promotion::{Kind, Promotion};
 use cryptorun_core::model::roster::Roster;
-use cryptorun_core::model::rules::RuleId;
 use cryptorun_core::model::statement::ProposalId;
 use cryptorun_core::model::users::{OperatorId, Role};
 use cryptorun_core::types::region::RegionName;
-use cryptorun_core::wire::{RuleStatus, StatementStatus, WhoAmI};
+use cryptorun_core::wire::{StatementStatus, WhoAmI};
 use cryptorun_platform::lock;
 use cryptorun_view::client::CliClient;
 use cryptorun_view::failure::Failure;
@@ -27,7 +25,6 @@ use tokio::time::Instant;
 const ROSTER_POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// The minimum time between two reads of the roster, which a visitor can cause.
 const ROSTER_AGE_MIN: Duration = Duration::from_secs(1);
-const OUTCOME_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// How long, and for how many approvals, a link shows the outcome.
 const RECEIPT_LIFETIME: Duration = Duration::from_secs(3600);
 const RECEIPTS_MAX: usize = 256;
@@ -40,7 +37,6 @@ pub struct ApprovalSite {
     roster: Mutex<Arc<Roster>>,
     /// Held during a read, so that concurrent visitors share it.
     roster_read_at: tokio::sync::Mutex<Instant>,
-    rules: ResponseCache<RuleStatus>,
     receipts: Mutex<VecDeque<Receipt>>,
 }
 
@@ -89,7 +85,6 @@ impl ApprovalSite {
             client,
             roster: Mutex::new(Arc::new(roster)),
             roster_read_at: Instant::now().into(),
-            rules: ResponseCache::new(OUTCOME_REFRESH_INTERVAL),
             receipts: Mutex::default(),
         })
     }
@@ -142,16 +137,23 @@ impl ApprovalSite {
         }
     }
 
-    /// Returns `None` if the nonce is neither that of a waiting request, nor that of a recent approval on this page.
+    /// Returns `None` if the nonce leads to neither a waiting request nor a recent approval on this page. The link of a
+    /// failover that has ended still leads to the others of its region.
     pub fn resolve<'a>(&self, snapshot: &'a NodeSnapshot, nonce: &str) -> Option<Linked<'a>> {
         let mut receipts = lock(&self.receipts);
         receipts.retain(|it| it.at.elapsed() < RECEIPT_LIFETIME);
         let (request, region) = match waiting_statement(snapshot, nonce) {
-            Some(it) => (it.request, lost_region(snapshot, it.request)),
-            None => {
-                let receipt = receipts.iter().find(|it| is_same(&it.nonce, nonce))?;
-                (receipt.request, receipt.lost_region.clone())
-            }
+            Some(it) => (it.request, snapshot.lost_region(it.request)),
+            None => match receipts.iter().find(|it| is_same(&it.nonce, nonce)) {
+                Some(receipt) => (receipt.request, receipt.lost_region.clone()),
+                None => {
+                    let has_nonce = |it: &SeenStatement| {
+                        it.statement.get("nonce").is_some_and(|it| is_same(it, nonce))
+                    };
+                    let ended = lock(&self.monitor.seen).find(has_nonce)?;
+                    (ended.request, Some(ended.lost_region?))
+                }
+            },
         };
         let is_linked = |other: ProposalId, its_region: &Option<RegionName>| {
             other == request || (region.is_some() && *its_region == region)
@@ -160,10 +162,11 @@ impl ApprovalSite {
         let receipts = receipts.iter().filter(|it| is_linked(it.request, &it.lost_region));
         Some(Linked {
             waiting: waiting
-                .filter(|it| is_linked(it.request, &lost_region(snapshot, it.request)))
+                .filter(|it| is_linked(it.request, &snapshot.lost_region(it.request)))
                 .collect(),
             receipts: receipts.cloned().collect(),
         })
+        .filter(|it| !it.waiting.is_empty() || !it.receipts.is_empty())
     }
 
     pub(super) fn record_approval(
@@ -177,13 +180,8 @@ impl ApprovalSite {
         if receipts.len() >= RECEIPTS_MAX {
             receipts.pop_front();
         }
-        let (nonce, lost_region) = (nonce.to_owned(), lost_region(snapshot, request));
+        let (nonce, lost_region) = (nonce.to_owned(), snapshot.lost_region(request));
         receipts.push_back(Receipt { request, user, nonce, lost_region, at: Instant::now() });
-    }
-
-    pub async fn rule(&self, id: RuleId, snapshot: &NodeSnapshot) -> Reading<RuleStatus> {
-        let (client, path) = (snapshot.client.clone(), format!("/v1/rules/{id}"));
-        self.rules.get(&path.clone(), |_| async move { client.get(&path).await }).await
     }
 }
 
@@ -198,12 +196,6 @@ pub fn waiting_statement<'a>(
 
 fn is_same(nonce: &str, given: &str) -> bool {
     nonce.as_bytes().ct_eq(given.as_bytes()).into()
-}
-
-/// Returns the region from which a request takes a scope without the holder's help.
-fn lost_region(snapshot: &NodeSnapshot, request: ProposalId) -> Option<RegionName> {
-    let Promotion { kind, from, .. } = &snapshot.promotion(request)?.promotion;
-    (*kind != Kind::Switchover).then(|| from.clone())
 }
 
 fn excess_role(me: &WhoAmI) -> Option<Role> {

@@ -4,6 +4,7 @@ use crate::cache::{Reading, ResponseCache};
 use crate::monitor::NodeSnapshot;
 use crate::page::PageAddress;
 use cryptorun_core::model::audit::{AuditEntry, AuditFilter};
+use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{AuditPage, AuditVerdict};
 use cryptorun_view::args::parse_time_or_age;
 use cryptorun_view::audit::{AuditGap, find, period_filter, verify_chain};
@@ -53,10 +54,19 @@ impl AuditSource {
     }
 }
 
+/// Returns the last time of a search. A date includes its whole day.
+pub fn period_end(page: &PageAddress) -> Result<Option<WallTime>, Failure> {
+    let end = |text: &str| match WallTime::parse(&format!("{text}T23:59:59.999Z")) {
+        Ok(end_of_day) => Ok(end_of_day),
+        Err(_) => parse_time_or_age(text),
+    };
+    page.get("until").map(end).transpose()
+}
+
 async fn search(page: PageAddress, client: CliClient) -> Result<Results, Failure> {
-    let time = |name| page.get(name).map(parse_time_or_age).transpose();
+    let since = page.get("since").map(parse_time_or_age).transpose()?;
     let search = page.get("search").map(str::to_owned);
-    let filter = AuditFilter { search, ..period_filter(time("since")?, time("until")?)? };
+    let filter = AuditFilter { search, ..period_filter(since, period_end(&page)?)? };
     let AuditPage { start, end, .. } = client.get("/v1/audit?limit=1").await?;
     let before = page.get("before").and_then(|it| it.parse().ok()).unwrap_or(u64::MAX);
     let newest = end.seq.min(before.saturating_sub(1));

@@ -1,11 +1,12 @@
-//! Fetches past promotions, and the results of promotion dry runs, for the console's pages.
+//! Fetches past requests, and the results of promotion dry runs, for the console's pages.
 
 use crate::cache::{Reading, ResponseCache};
 use crate::monitor::NodeSnapshot;
 use crate::page::PageAddress;
 use cryptorun_core::model::promotion::{Kind, PromotionId};
+use cryptorun_core::model::rules::RuleId;
 use cryptorun_core::model::scope::ScopeId;
-use cryptorun_core::wire::{DryRun, PromotionRequest, PromotionStatus};
+use cryptorun_core::wire::{DryRun, PromotionRequest, PromotionStatus, RuleStatus};
 use cryptorun_view::failure::Failure;
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ pub struct PromotionSource {
     recent: ResponseCache<Vec<PromotionStatus>>,
     by_id: ResponseCache<PromotionStatus>,
     dry_runs: ResponseCache<DryRun>,
+    rules: ResponseCache<RuleStatus>,
 }
 
 impl Default for PromotionSource {
@@ -24,6 +26,7 @@ impl Default for PromotionSource {
             recent: ResponseCache::new(5 * second),
             by_id: ResponseCache::new(second),
             dry_runs: ResponseCache::new(second),
+            rules: ResponseCache::new(second),
         }
     }
 }
@@ -53,6 +56,11 @@ impl PromotionSource {
         let (client, path) =
             (snapshot.client.clone(), format!("/v1/promotions/{id}?consistency=stale"));
         self.by_id.get(&path.clone(), |_| async move { client.get(&path).await }).await
+    }
+
+    pub async fn rule(&self, id: RuleId, snapshot: &NodeSnapshot) -> Reading<RuleStatus> {
+        let (client, path) = (snapshot.client.clone(), format!("/v1/rules/{id}"));
+        self.rules.get(&path.clone(), |_| async move { client.get(&path).await }).await
     }
 
     pub async fn dry_run(&self, page: &PageAddress, snapshot: &NodeSnapshot) -> Reading<DryRun> {

@@ -82,7 +82,8 @@ async fn reader_has_no_buttons_and_sees_the_refusal() {
     let world = TestConsole::start(|it| it.role = Role::Reader).await;
     let page = world.page("approvals").await;
     assert!(page.contains("You cannot approve") && !page.contains("method=\"post\""), "{page}");
-    let response = world.submit("approvals", &[("action", "deny"), ("id", "P-3")]).await;
+    let response =
+        world.submit("approvals", &[("action", "deny"), ("id", "P-3"), ("reason", "no")]).await;
     assert_eq!(response.status, 403);
     assert!(response.text.contains("ben is not an approver"));
 }
@@ -116,5 +117,6 @@ async fn approve_all_ignores_lag_but_rejects_other_failed_checks() {
         super::world::wait(2).await;
         assert_eq!(world.page("approvals").await.contains("trades missing"), sent == 0);
         assert_eq!(world.page("").await.contains("approve_all"), sent == 1);
+        assert_eq!(world.page("").await.contains("the check anomaly fails"), sent == 0);
     }
 }

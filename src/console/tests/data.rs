@@ -72,7 +72,7 @@ async fn heat_map_is_complete_only_where_candles_and_coverage_agree() {
         TestConsole::start(|it| serve(it, healthy.chain([damaged, silent]).collect(), candles))
             .await;
 
-    let page = world.page("data?symbol=ZEC/USD").await;
+    let page = world.page("data").await;
     let rows = between(&page, "<tr id=\"symbol-", "</tr>");
     let last_cells =
         |row: usize, count: usize| between(rows[row], ":00: ", ",").split_off(24 - count);
@@ -82,8 +82,10 @@ async fn heat_map_is_complete_only_where_candles_and_coverage_agree() {
         ["no trades stored", "lost", "repairing", "complete", "not proven complete", "still open"]
     );
     assert_eq!(last_cells(1, 3), ["no trades stored", "unknown", "unknown"]);
-    assert!(page.contains("no worker has a session"), "a region without a worker is not complete");
-    assert!(page.contains("5 candles") && !page.contains("NaN"), "a flat price has a chart");
+    assert!(
+        page.contains("no worker of us-west-2 is running"),
+        "a region without a worker is not complete"
+    );
 
     let filtered = world.page("data?filter=a39-usd&page=7").await;
     assert_eq!(between(&filtered, "<tr id=\"symbol-", "\""), ["A39/USD"]);
@@ -103,19 +105,20 @@ async fn scan_shows_liquidity_and_keeps_its_filters_as_text() {
     .await;
 
     let page = world
-        .page("data?sort=spread_mean_bps&min_turnover=250k&status=halted&min_depth=%22%3E%3Cb%3E")
+        .page("market?sort=spread_mean_bps&min_turnover=250k&status=halted&min_depth=%22%3E%3Cb%3E")
         .await;
     for part in [
-        "kraken, halted",
+        "halted</span>",
         "<td>1.50m</td>",
         "≥9.00k",
         "aria-sort=\"ascending\"",
-        "scan --sort spread_mean_bps --order asc --min-turnover 250k",
+        "scan --sort spread --order asc --min-turnover 250k --status halted",
+        "Not applied: ",
     ] {
         assert!(page.contains(part), "{part} is not in {page}");
     }
     assert!(!page.contains("\"><b>"));
-    assert!(world.page("data?sort=x&order=y").await.contains("scan --sort 24h --order abs"));
+    assert!(world.page("market?sort=x&order=y").await.contains("scan --sort 24h --order desc"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -137,10 +140,10 @@ async fn scan_charts_its_leader_and_hides_rows_that_are_not_current() {
             json!([row("ZEC/USD", 0), row("OLD/USD", 72)]);
     })
     .await;
-    let page = world.page("data").await;
-    for part in ["ZEC/USD · 1h candles", "aria-label=\"ZEC/USD from 1", "Show them"] {
+    let page = world.page("market").await;
+    for part in ["ZEC/USD · kraken · 1h", "data-address=\"./market?symbol=ZEC", "Show them"] {
         assert!(page.contains(part), "{part} is not in {page}");
     }
     assert!(!page.contains("OLD/USD"));
-    assert!(world.page("data?status=any").await.contains("3 days ago"));
+    assert!(world.page("market?status=any").await.contains("3 days ago"));
 }

@@ -1,6 +1,7 @@
 use super::world::TestConsole;
 use crate::page::ViewKind;
 use axum::http::Request;
+use cryptorun_archive::responses::FactorRow;
 use cryptorun_core::model::users::Actor;
 
 #[tokio::test(start_paused = true)]
@@ -45,6 +46,12 @@ async fn markup_and_invisible_characters_stay_text_in_every_view() {
         script.status.todo.push(HOSTILE_TEXT.to_owned());
         script.audit(HOSTILE_TEXT, HOSTILE_TEXT);
         super::data::serve(script, vec![super::data::source(HOSTILE_TEXT)], Vec::new());
+        let row = FactorRow {
+            symbol: HOSTILE_TEXT.to_owned(),
+            reason: HOSTILE_TEXT.to_owned(),
+            ..FactorRow::default()
+        };
+        script.data.get_mut("/v1/data/factors").unwrap()["rows"] = serde_json::json!([row]);
     })
     .await;
     let query =

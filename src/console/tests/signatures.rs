@@ -49,6 +49,7 @@ async fn statement_that_the_page_did_not_show_is_not_signed() {
     let response = press(&world, ("approvals", "approve", "P-3"), restate).await;
     assert_eq!(response.status, 409);
     assert!(response.text.contains("is not the one that this page first showed"));
+    assert!(response.text.contains("reason was '', and is now 'another'"), "{}", response.text);
     assert_eq!(world.script(|it| it.change_requests.len()), 0);
 }
 

@@ -250,7 +250,7 @@ impl Transport for ScriptedTransport {
     }
 
     async fn events(&self, _: &str, _: &str) -> Result<Result<Events, Reply>, SendError> {
-        Err(SendError::NotSent("the console opens no stream".to_owned()))
+        Err(SendError::NotSent("the script has no stream".to_owned()))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::widgets::{
     DisplaySeverity, badge, command, describe_promotion, folded_statements, panel, promotion_link,
-    roster_changes, time,
+    render_reading, roster_changes, time,
 };
 use super::{Rejection, evidence, move_scope};
 use crate::facts::Facts;
@@ -10,8 +10,9 @@ use crate::monitor::{Connection, NodeSnapshot};
 use crate::page::{PageAddress, ViewKind};
 use crate::server::Console;
 use cryptorun_core::model::promotion::State;
+use cryptorun_core::model::rules::{RuleOutcome, RuleState};
 use cryptorun_core::model::statement::ProposalId;
-use cryptorun_core::model::users::{Actor, OperatorId, Role};
+use cryptorun_core::model::users::{Actor, OperatorId, Role, format_missing_approvers};
 use cryptorun_core::types::text::raw_reason;
 use cryptorun_core::wire::{PromotionStatus, RuleStatus, StatementStatus};
 use cryptorun_view::render::promotion::{approval_progress, reason, short_state};
@@ -30,30 +31,34 @@ impl Forms<'_> {
     pub const ENABLED: Self = Self { is_enabled: true, rejection: None };
 
     /// Renders the form for the request `id`, or for a new request if `id` is empty. It shows `statements`, and
-    /// sends their hashes, so that no other text is signed.
+    /// sends their hashes, so that no other text is signed. The typed reason lasts as long as the form's `name`.
     pub fn form(
         &self,
         page: &PageAddress,
-        id: &str,
+        (name, id): (&str, &str),
         facts: Option<String>,
         statements: &[&StatementStatus],
         buttons: Markup,
     ) -> Markup {
+        let rejected = self.rejection.and_then(|it| it.submission.as_ref());
         let typed =
-            self.rejection.map(|it| &it.submission).filter(|it| it.id == id).map(|it| &it.reason);
+            rejected.filter(|it| it.id.split(' ').any(|one| one == id)).map(|it| &it.reason);
+        let key = id.replace(' ', "-");
         let hashes: Vec<String> =
             statements.iter().map(|it| it.statement.hash().to_string()).collect();
         html! {
-            form.decide id={ "form-" (id.replace(' ', "-")) } method="post" action=(page.link()) {
+            form.decide id={ "form-" (name.replace(' ', "-")) } method="post" action=(page.link()) {
                 // Pressing Enter in a text field clicks the form's first button. This hidden, disabled button comes
                 // first, so that Enter cannot approve a request.
                 button disabled hidden { "Submit" }
-                input type="hidden" name="id" value=(id);
-                input type="hidden" name="facts" value=[facts];
-                input type="hidden" name="statements" value=(hashes.join(" "));
+                div hidden id={ "shown-" (key) } {
+                    input type="hidden" name="id" value=(id);
+                    input type="hidden" name="facts" value=[facts];
+                    input type="hidden" name="statements" value=(hashes.join(" "));
+                }
                 (folded_statements(statements))
                 label { span { "Reason, for the audit log" } input name="reason" value=[typed] autocomplete="off"; }
-                div.buttons { (buttons) }
+                div.buttons id={ "buttons-" (key) } { (buttons) }
             }
         }
     }
@@ -93,9 +98,19 @@ pub async fn render(
         Some(_) => Some(console.sources.promotions.dry_run(page, snapshot).await),
         None => None,
     };
+    let decided = match page.get("decided").and_then(|it| it.parse().ok()) {
+        Some(ProposalId::Rule(id)) => Some(console.sources.promotions.rule(id, snapshot).await),
+        _ => None,
+    };
     let (waiting, running): (Vec<_>, Vec<_>) =
         snapshot.promotions.iter().partition(|it| it.promotion.state == State::Waiting);
     html! {
+        @if let Some(decided) = decided {
+            (render_reading("decided", &decided, |it| {
+                let (severity, state) = rule_state(it);
+                html! { p class={ "alert " (severity.class()) } role="status" { strong { (state) } ": " (it.what) } }
+            }))
+        }
         @if waiting.is_empty() && snapshot.rules.is_empty() {
             (panel("none", "No approval is pending", html! {
                 p.muted { "A request appears here as soon as a user or the controller makes it." }
@@ -158,10 +173,27 @@ fn promotion(
                 p { (badge(DisplaySeverity::Bad, "Blocked")) " It cannot be approved until its conditions pass." }
             }
             @if allowed.contains(&true) {
-                (forms.form(&PageAddress::new(ViewKind::Approvals), &id, facts, statement.as_slice(), forms.decision_buttons(&id, allowed)))
+                (forms.form(&PageAddress::new(ViewKind::Approvals), (&id, &id), facts, statement.as_slice(), forms.decision_buttons(&id, allowed)))
             }
         }
     }
+}
+
+/// Describes the state of a rule change, such as `R-4 applied`.
+pub fn rule_state(
+    RuleStatus { rule, people_missing, .. }: &RuleStatus,
+) -> (DisplaySeverity, String) {
+    let (severity, state) = match &rule.state {
+        RuleState::Waiting => (
+            DisplaySeverity::Busy,
+            format!("waits for {}", format_missing_approvers(*people_missing)),
+        ),
+        RuleState::Ended(outcome @ RuleOutcome::Applied) => {
+            (DisplaySeverity::Good, outcome.to_string())
+        }
+        RuleState::Ended(outcome) => (DisplaySeverity::Bad, outcome.to_string()),
+    };
+    (severity, format!("{} {state}", rule.id))
 }
 
 fn rule(
@@ -171,8 +203,10 @@ fn rule(
 ) -> Markup {
     let statement = snapshot.statement(ProposalId::Rule(rule.id));
     let id = rule.id.to_string();
+    let (is_mine, is_own) =
+        (snapshot.me.rules.contains(&rule.id), snapshot.me.requested.contains(&rule.id));
     html! {
-        section.panel.warn id=(id) tabindex="-1" {
+        section.panel.warn[is_mine] id=(id) tabindex="-1" {
             h2 { (id) " rule change" }
             dl.fields {
                 dt { "Change" } dd { strong { (what) } }
@@ -185,7 +219,7 @@ fn rule(
                 }
                 @if let Some((_, expires)) = rule.expires { dt { "Expires" } dd { (time(expires)) } }
             }
-            (forms.form(&PageAddress::new(ViewKind::Approvals), &id, None, statement.as_slice(), forms.decision_buttons(&id, [true, true, false])))
+            (forms.form(&PageAddress::new(ViewKind::Approvals), (&id, &id), None, statement.as_slice(), forms.decision_buttons(&id, [is_mine, is_mine && !is_own, is_own])))
         }
     }
 }

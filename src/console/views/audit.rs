@@ -5,7 +5,7 @@ use super::widgets::{
 };
 use crate::monitor::NodeSnapshot;
 use crate::page::{PageAddress, ViewKind};
-use crate::sources::audit::{AuditSource, PAGE_ENTRIES, Results};
+use crate::sources::audit::{AuditSource, PAGE_ENTRIES, Results, period_end};
 use cryptorun_core::model::audit::AuditEntry;
 use cryptorun_core::model::audit::sentence::parse_conditions;
 use cryptorun_core::model::promotion::PromotionId;
@@ -14,6 +14,8 @@ use cryptorun_view::args::shell_quote;
 use maud::{Markup, html};
 use std::time::Duration;
 
+/// A longer detail is folded, so that each entry takes one line.
+const DETAIL_CHARS_MAX: usize = 60;
 /// The search form's fields: name, label and example. The names are also options of `audit list`.
 const FIELDS: [(&str, &str, &str); 3] = [
     ("search", "Words", "ana approve P-7"),
@@ -25,11 +27,14 @@ pub async fn render(source: &AuditSource, snapshot: &NodeSnapshot, page: &PageAd
     // Search before verifying the hash chain, so that the verification does not delay the search results.
     let results = source.search(page, snapshot).await;
     let verdict = source.verdict(snapshot).await;
-    let option =
-        |(name, ..): &(&str, _, _)| Some(format!(" --{name}={}", shell_quote(page.get(name)?)));
+    let end = period_end(page).ok().flatten().map(|it| it.0.to_string());
+    let option = |(name, ..): &(&str, _, _)| {
+        let value = end.as_deref().filter(|_| *name == "until").or(page.get(name))?;
+        Some(format!(" --{name}={}", shell_quote(value)))
+    };
     let options: String = FIELDS.iter().filter_map(option).collect();
     let search = html! {
-        form.controls #audit-form role="search" action="./audit" {
+        form.controls #audit-form role="search" action="./audit" autocomplete="off" {
             @for (name, label, example) in FIELDS {
                 label.wide[name == "search"] { span { (label) } input name=(name) value=[page.get(name)] placeholder=(example) autocomplete="off"; }
             }
@@ -81,6 +86,7 @@ fn row(entry: &AuditEntry) -> Vec<Markup> {
         }
         Err(_) => html! { (subject) },
     };
+    let folded = |line: &str| html! { details id={ "detail-" (seq) } { summary { (line) } pre.statement { (detail) } } };
     let detail = match action.as_str() {
         "evidence" => html! {
             details id={ "evidence-" (seq) } {
@@ -88,6 +94,10 @@ fn row(entry: &AuditEntry) -> Vec<Markup> {
                 ul.steps { @for line in parse_conditions(detail) { li { (line) } } }
             }
         },
+        "signed" => folded("statement and signature"),
+        _ if detail.contains('\n') || detail.chars().count() > DETAIL_CHARS_MAX => {
+            folded(detail.lines().next().unwrap_or_default())
+        }
         _ => html! { (detail) },
     };
     let action = if action == "refused" {

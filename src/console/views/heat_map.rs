@@ -6,7 +6,7 @@
 
 use super::charts::TimeAxis;
 use super::widgets::{DisplaySeverity, badge};
-use crate::page::PageAddress;
+use crate::page::{PageAddress, ViewKind};
 use cryptorun_archive::responses::DataCandle;
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::wire::{CoverageState, MissingTrades, SourceCoverage};
@@ -131,6 +131,7 @@ pub fn render(
     page: &PageAddress,
 ) -> Markup {
     let labels: Vec<String> = (0..axis.count).map(|place| axis.label(place)).collect();
+    let chart = PageAddress { view: ViewKind::Market, ..page.with("page", "").with("filter", "") };
     html! {
         table.heat #heat aria-label="Coverage by symbol and time" {
             thead { tr {
@@ -145,7 +146,7 @@ pub fn render(
                     @let cells = symbol.cells(candles, axis);
                     @let most = cells.iter().map(|(_, trades)| *trades).fold(1, u64::max);
                     tr id={ "symbol-" (symbol.name) } {
-                        th scope="row" { a href={ (page.with("symbol", symbol.name).link()) "#chart" } { (symbol.name) } }
+                        th scope="row" { a href={ (chart.with("symbol", symbol.name).link()) "#chart" } { (symbol.name) } }
                         @for ((state, trades), label) in cells.iter().zip(&labels) {
                             @let (class, sign, text) = state.appearance();
                             td class={ "slot " (class) " shade-" ((trades * SHADE_COUNT).div_ceil(most)) } title={ (label) ": " (text) (trade_count(*state, *trades)) } { (sign) }

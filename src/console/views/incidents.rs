@@ -2,18 +2,21 @@
 
 use super::approvals::Forms;
 use super::widgets::{DisplaySeverity, badge, command, describe_promotion, table};
-use crate::facts::{Facts, target_checks};
+use crate::facts::{Facts, failed_checks};
 use crate::monitor::NodeSnapshot;
 use crate::page::{PageAddress, ViewKind};
 use cryptorun_core::controller::incident::ActiveIncident;
 use cryptorun_core::machine::diagnose::Class;
 use cryptorun_core::model::config::market::VENUES;
-use cryptorun_core::model::decision::{Decision, PredicateName, Verdict};
+use cryptorun_core::model::decision::{PredicateName, Verdict};
 use cryptorun_core::model::incident::is_failover_of;
-use cryptorun_core::model::promotion::{Kind, Promotion};
+use cryptorun_core::model::promotion::{Kind, State};
 use cryptorun_core::model::statement::ProposalId;
+use cryptorun_core::model::users::OperatorId;
+use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{PromotionStatus, RegionStatus};
 use cryptorun_view::render::incident::tone;
+use cryptorun_view::render::promotion::approval_progress;
 use cryptorun_view::render::table::Tone;
 use cryptorun_view::render::text::{list, or_none};
 use maud::{Markup, html};
@@ -26,43 +29,79 @@ pub fn incident_severity(incident: &ActiveIncident) -> DisplaySeverity {
     }
 }
 
-pub fn render(incident: &ActiveIncident, snapshot: &NodeSnapshot) -> Markup {
-    let ready = ready_failovers(incident, snapshot);
+pub fn render(incident: &ActiveIncident, snapshot: &NodeSnapshot, user: &OperatorId) -> Markup {
+    let waiting: Vec<&PromotionStatus> = requests(incident, snapshot).collect();
+    let mine = waiting.iter().copied().filter(|it| snapshot.me.waiting.contains(&it.promotion.id));
+    let (ready, separate): (Vec<_>, Vec<_>) =
+        mine.partition(|it| why_separate(it, snapshot).is_none());
+    let has_approved =
+        !waiting.is_empty() && waiting.iter().all(|it| it.promotion.approvals.contains_key(user));
+    let action = if has_approved {
+        "you have approved; another user must approve too"
+    } else {
+        &incident.action
+    };
     html! {
         div.incident id={ "incident-" (incident.subject.replace(' ', "-")) } {
             h2 aria-live="polite" { (incident.headline) }
             p { (format_as_sentence(&incident.effect)) }
-            p { strong { (format_as_sentence(&incident.action)) } }
+            p { strong { (format_as_sentence(action)) } }
             (feeds(incident, snapshot))
-            @for it in requests(incident, snapshot) { (request(it, false)) }
-            @if ready.is_empty() {
-                @if let Some(line) = &incident.command { (command(line)) }
-            } @else {
-                (approve_all(&ready, snapshot))
+            @for it in waiting { (request(it, snapshot, false)) }
+            @if !ready.is_empty() {
+                (approve_all(&incident.subject, &ready, &separate, snapshot))
+            } @else if let Some(line) = incident.command.as_ref().filter(|_| !has_approved) {
+                (command(line))
             }
         }
     }
 }
 
-/// Returns the incident's failovers that wait for this user.
+/// Returns the incident's failovers that wait for approval.
 pub fn requests<'a>(
     incident: &'a ActiveIncident,
     snapshot: &'a NodeSnapshot,
-) -> impl Iterator<Item = &'a Promotion> {
-    snapshot.promotions.iter().map(|it| &it.promotion).filter(|it| {
-        snapshot.me.waiting.contains(&it.id)
-            && is_failover_of(it, &incident.subject, &incident.scopes)
+) -> impl Iterator<Item = &'a PromotionStatus> {
+    snapshot.promotions.iter().filter(|PromotionStatus { promotion: it, .. }| {
+        it.state == State::Waiting && is_failover_of(it, &incident.subject, &incident.scopes)
     })
 }
 
 /// Renders a request with its possible loss beside its button.
-pub fn request(it: &Promotion, is_primary: bool) -> Markup {
+pub fn request(status: &PromotionStatus, snapshot: &NodeSnapshot, is_primary: bool) -> Markup {
+    let it = &status.promotion;
+    let failed = status.decision.as_ref().and_then(|it| failed_checks(it, &snapshot.status));
     html! {
         div.request id={ "review-" (it.id) } {
-            p { strong { (it.id) " " (describe_promotion(it)) } br; "Possible loss: " (it.bound.loss_ceiling.describe(it.scope.tier)) }
+            p {
+                strong { (it.id) " " (describe_promotion(it)) }
+                @if let Some(failed) = failed { " " (badge(DisplaySeverity::Bad, failed)) }
+                br; "Possible loss: " (it.bound.loss_ceiling.describe(it.scope.tier))
+                @if !it.approvals.is_empty() { br; "Approvals: " (approval_progress(it)) }
+            }
             (review_button(&it.id.to_string(), is_primary))
         }
     }
+}
+
+/// Returns the venues to which a region has no connection.
+pub fn down_venues<'a>(snapshot: &'a NodeSnapshot, region: &RegionName) -> Vec<&'a str> {
+    let report =
+        snapshot.regions.iter().find(|it| it.region == *region).and_then(|it| it.report.as_ref());
+    let feeds = report.into_iter().flat_map(|it| &it.feeds);
+    feeds.filter(|(_, feed)| !feed.live).map(|(venue, _)| venue.as_str()).collect()
+}
+
+/// Tells the reader of a region's data about the open incidents and that region's unreachable venues.
+pub fn outages(snapshot: &NodeSnapshot, region: &RegionName) -> Markup {
+    let urgent =
+        snapshot.status.incidents.iter().filter(|it| incident_severity(it) == DisplaySeverity::Bad);
+    let down = down_venues(snapshot, region)
+        .into_iter()
+        .map(|it| format!("{it} is unreachable from {region}."));
+    let lines = urgent.map(|it| format!("{}. {}", it.headline, format_as_sentence(&it.effect)));
+    let lines: Vec<String> = lines.chain(down).collect();
+    html! { @if !lines.is_empty() { p.alert.warn #outages role="status" { (lines.join(" ")) " " a href="./" { "See the Overview" } } } }
 }
 
 pub fn review_button(id: &str, is_primary: bool) -> Markup {
@@ -104,42 +143,44 @@ fn feeds(incident: &ActiveIncident, snapshot: &NodeSnapshot) -> Markup {
     html! { @if !venues.is_empty() { (table(&id, &["Feed", "Connection", "Fresh pairs"], rows)) } }
 }
 
-/// Returns the incident's failovers that this user can approve together. A failover with a warning must be reviewed
-/// individually, unless the warning is only about the cooldown between moves.
-fn ready_failovers<'a>(
-    incident: &ActiveIncident,
-    snapshot: &'a NodeSnapshot,
-) -> Vec<(&'a Promotion, &'a Decision)> {
-    let ready = |PromotionStatus { promotion, decision, .. }: &'a PromotionStatus| {
-        let decision = decision.as_ref()?;
-        let mut conditions =
-            decision.predicates.iter().filter(|it| it.name != PredicateName::People);
-        let is_ready = promotion.kind == Kind::Failover
-            && is_failover_of(promotion, &incident.subject, &incident.scopes)
-            && snapshot.me.waiting.contains(&promotion.id)
-            && conditions.all(|it| {
-                it.verdict == Verdict::Yes || (!it.hard && it.name == PredicateName::Cooldown)
-            })
-            && target_checks(decision, &snapshot.status).iter().all(|it| it.verdict != Verdict::No);
-        is_ready.then_some((promotion, decision))
-    };
-    snapshot.promotions.iter().filter_map(ready).collect()
+/// Returns why a failover must be reviewed by itself. A warning about the cooldown between moves is no reason.
+fn why_separate(status: &PromotionStatus, snapshot: &NodeSnapshot) -> Option<String> {
+    let PromotionStatus { promotion, decision, .. } = status;
+    let Some(decision) = decision else { return Some("its conditions are unknown".to_owned()) };
+    let mut conditions = decision.predicates.iter().filter(|it| it.name != PredicateName::People);
+    let unmet = conditions
+        .find(|it| it.verdict != Verdict::Yes && (it.hard || it.name != PredicateName::Cooldown));
+    failed_checks(decision, &snapshot.status)
+        .or(unmet.map(|it| format!("the condition {} does not pass", it.name)))
+        .or((promotion.kind != Kind::Failover).then(|| "it is an emergency promotion".to_owned()))
 }
 
-fn approve_all(ready: &[(&Promotion, &Decision)], snapshot: &NodeSnapshot) -> Markup {
-    let ids: Vec<String> = ready.iter().map(|(it, _)| it.id.to_string()).collect();
-    let scopes: Vec<_> = ready.iter().map(|(it, _)| &it.scope).collect();
-    let facts: Vec<Facts> =
-        ready.iter().map(|(_, decision)| Facts::of(decision, &snapshot.status)).collect();
-    let statements: Vec<_> = ready
-        .iter()
-        .filter_map(|(it, _)| snapshot.statement(ProposalId::Promotion(it.id)))
-        .collect();
-    let button =
-        html! { button.primary name="action" value="approve_all" { "Fail over " (list(&scopes)) } };
+fn approve_all(
+    subject: &str,
+    ready: &[&PromotionStatus],
+    separate: &[&PromotionStatus],
+    snapshot: &NodeSnapshot,
+) -> Markup {
+    let promotions = || ready.iter().map(|it| &it.promotion);
+    let ids: Vec<String> = promotions().map(|it| it.id.to_string()).collect();
+    let decisions = ready.iter().filter_map(|it| it.decision.as_ref());
+    let facts: Vec<Facts> = decisions.map(|it| Facts::of(it, &snapshot.status)).collect();
+    let statements: Vec<_> =
+        promotions().filter_map(|it| snapshot.statement(ProposalId::Promotion(it.id))).collect();
+    let button = html! {
+        div {
+            @for it in separate {
+                p.alert.warn.left-out {
+                    strong { (it.promotion.id) " " (it.promotion.scope) " is not included and still needs you" }
+                    ": " (why_separate(it, snapshot).unwrap_or_default()) ". Review it separately."
+                }
+            }
+            button.primary name="action" value="approve_all" { "Fail over " (list(promotions().map(|it| &it.scope))) }
+        }
+    };
     Forms::ENABLED.form(
         &PageAddress::new(ViewKind::Approvals),
-        &ids.join(" "),
+        (subject, &ids.join(" ")),
         serde_json::to_string(&facts).ok(),
         &statements,
         button,

@@ -30,6 +30,10 @@ pub fn render(
                 link rel="icon" href="icon.svg";
                 link rel="stylesheet" href="console.css";
                 script type="module" src="console.js" {}
+                @if page.view == ViewKind::Market {
+                    link rel="stylesheet" href="market.css";
+                    script type="module" src="chart.js" {}
+                }
             }
             body data-address=(page.link()) {
                 header #header {

@@ -29,13 +29,13 @@ pub fn render(
         scope.and_then(|it| it.next.iter().min_by_key(|it| !it.ready)).map(|it| it.region.as_str());
     let body = html! {
         p.muted { "A switchover loses nothing and needs a live holder. A failover or an emergency replaces a lost holder." }
-        form.controls #plan-form action="./approvals#move" {
+        form.controls #plan-form action="./approvals#move" autocomplete="off" {
             (select("Scope", "scope", scopes.iter().map(|it| &it.scope), &scope.map(|it| it.scope.to_string()).unwrap_or_default()))
             (select("To", "to", snapshot.regions.iter().map(|it| &it.region), page.get("to").or(suggested).unwrap_or_default()))
             (select("Kind", "kind", Kind::ALL, page.get("kind").unwrap_or_default()))
             button { "Dry run" }
         }
-        @if let Some(dry_run) = dry_run { (render_reading("dry-run", dry_run, |run| plan(run, snapshot, page, forms))) }
+        @if let Some(dry_run) = dry_run { p.alert.warn #outdated role="status" { "The form has changed. Make a new dry run before you request the move." } (render_reading("dry-run", dry_run, |run| plan(run, snapshot, page, forms))) }
     };
     panel("move", "Move a scope", body)
 }
@@ -67,7 +67,7 @@ fn plan(run: &DryRun, snapshot: &NodeSnapshot, page: &PageAddress, forms: &Forms
         }
         @if run.refusal.is_none() {
             @let button = forms.button("plan", "request", &format!("Request this {verb}"), &execute_line(verb, Some(run.kind), run));
-            (forms.form(page, "", Some(Facts::of(&run.decision, &snapshot.status).encode()), &[], button))
+            (forms.form(page, ("", ""), Some(Facts::of(&run.decision, &snapshot.status).encode()), &[], button))
         }
     }
 }

@@ -5,10 +5,11 @@ use super::widgets::{
     DisplaySeverity, badge, cell, command, describe_promotion, panel, promotion_link,
     render_reading, seconds, table,
 };
-use super::{charts, incidents, topology};
+use super::{charts, incidents, readiness, topology};
 use crate::monitor::{Connection, NodeSnapshot};
 use crate::page::{PageAddress, ViewKind};
 use crate::trends::Trends;
+use cryptorun_core::model::users::OperatorId;
 use cryptorun_core::wire::{PromotionStatus, ScopeStatus};
 use cryptorun_view::render::incident::other_steps;
 use cryptorun_view::render::table::Tone;
@@ -17,32 +18,38 @@ use cryptorun_view::render::{promotion, status};
 use cryptorun_view::slo::SloStatus;
 use maud::{Markup, html};
 
-pub fn render(snapshot: &NodeSnapshot, connection: Connection, trends: &Trends) -> Markup {
+pub fn render(
+    snapshot: &NodeSnapshot,
+    user: &OperatorId,
+    connection: Connection,
+    trends: &Trends,
+) -> Markup {
     let at = &snapshot.status.at;
     let regions = html! {
         (topology::render(snapshot))
         p.muted.centred { "Leader " (or_none(at.leader.as_ref())) " · term " (at.term) " · " (at.voters_up) " of " (at.voters) " voters respond" }
     };
     html! {
-        @if connection == Connection::Confirmed { (attention_panel(snapshot, trends)) }
+        @if connection == Connection::Confirmed { (attention_panel(snapshot, user, trends)) }
         div.columns #health {
             (panel("regions", "Regions", regions))
             (panel("levels", "Service levels", service_levels(trends)))
         }
         (panel("scopes", "Who may write", html! { (scopes(snapshot)) (command("cryptorun status")) }))
+        (readiness::render(&readiness::findings(snapshot)))
     }
 }
 
-fn attention_panel(snapshot: &NodeSnapshot, trends: &Trends) -> Markup {
+fn attention_panel(snapshot: &NodeSnapshot, user: &OperatorId, trends: &Trends) -> Markup {
     let is_mine = |it: &&PromotionStatus| snapshot.me.waiting.contains(&it.promotion.id);
     let (mine, others): (Vec<_>, Vec<_>) = snapshot.promotions.iter().partition(is_mine);
     let (problems, steps) = (problems(snapshot, trends), next_steps(snapshot));
     let open = &snapshot.status.incidents;
     let worst = problems.iter().map(|(severity, _)| *severity).filter(|_| open.is_empty());
     let worst = worst.chain(open.iter().map(incidents::incident_severity)).max().unwrap_or(Good);
-    let (severity, title) = match mine.len() + snapshot.rules.len() {
+    let (severity, title) = match mine.len() + snapshot.me.rules.len() {
         0 if worst >= Warn => (worst, "Needs attention".to_owned()),
-        0 if !steps.is_empty() || !others.is_empty() => {
+        0 if !steps.is_empty() || !others.is_empty() || !snapshot.rules.is_empty() => {
             (Busy, "No approval is pending for you".to_owned())
         }
         0 => (Good, "Nothing to do".to_owned()),
@@ -58,17 +65,18 @@ fn attention_panel(snapshot: &NodeSnapshot, trends: &Trends) -> Markup {
             @if problems.is_empty() { li { span { "Every scope has a holder. Copies: " (status::summary_without_warnings(&snapshot.status)) "." } } }
         }
     };
-    let is_under_incident =
-        |id| open.iter().flat_map(|it| incidents::requests(it, snapshot)).any(|it| it.id == id);
+    let is_under_incident = |id| {
+        open.iter().flat_map(|it| incidents::requests(it, snapshot)).any(|it| it.promotion.id == id)
+    };
     html! {
         section #attention class={ "panel " (severity.class()) } {
-            @for incident in open { (incidents::render(incident, snapshot)) }
+            @for incident in open { (incidents::render(incident, snapshot, user)) }
             @if open.is_empty() { h2 aria-live="polite" { (title) } }
-            @for PromotionStatus { promotion: it, .. } in mine {
-                @if !is_under_incident(it.id) { (incidents::request(it, open.is_empty())) }
+            @for it in mine {
+                @if !is_under_incident(it.promotion.id) { (incidents::request(it, snapshot, open.is_empty())) }
             }
             @for it in &snapshot.rules {
-                div.request id={ "review-" (it.rule.id) } { p { strong { (it.rule.id) " " (it.what) } } (incidents::review_button(&it.rule.id.to_string(), open.is_empty())) }
+                div.request id={ "review-" (it.rule.id) } { p { strong { (it.rule.id) " " (it.what) } } (incidents::review_button(&it.rule.id.to_string(), open.is_empty() && snapshot.me.rules.contains(&it.rule.id))) }
             }
             @if open.is_empty() { (findings) } @else { details #symptoms { summary { "Symptoms" } (findings) } }
             @if !steps.is_empty() {
@@ -90,6 +98,8 @@ fn problems(snapshot: &NodeSnapshot, trends: &Trends) -> Vec<(DisplaySeverity, M
         let circumstances = status::describe_diagnosis_evidence(diagnosis, snapshot.status.at.wall);
         found.push(finding(severity, &title.text, circumstances));
     }
+    let unready = readiness::findings(snapshot).into_iter().filter(|it| it.0 >= Warn);
+    found.extend(unready.map(|(severity, topic, text)| finding(severity, topic, text)));
     let past_target = status::missed_targets(&snapshot.status);
     if !past_target.is_empty() {
         let items = html! { @for it in past_target { span.item { (it) } " " } };
@@ -117,7 +127,7 @@ fn problems(snapshot: &NodeSnapshot, trends: &Trends) -> Vec<(DisplaySeverity, M
 fn next_steps(snapshot: &NodeSnapshot) -> Vec<Markup> {
     let promotions = snapshot.me.waiting.iter().map(ToString::to_string);
     let listed: Vec<String> =
-        promotions.chain(snapshot.me.rules.iter().map(ToString::to_string)).collect();
+        promotions.chain(snapshot.rules.iter().map(|it| it.rule.id.to_string())).collect();
     let has_button = |line: &str| listed.iter().any(|id| line.starts_with(&format!("{id} waits")));
     let step = |line: &String| match line.split_once(": cryptorun ") {
         Some((advice, arguments)) => html! { (advice) ": " code { "cryptorun " (arguments) } },

@@ -29,27 +29,38 @@ pub async fn approval(
     let is_separate = |it: &StatementStatus| {
         signable.len() > 1
             && request::obstacle(it, snapshot).is_none()
-            && request::has_failed_check(it, snapshot)
+            && request::failed_check(it, snapshot).is_some()
     };
     let together: Vec<_> = signable.iter().filter(|it| !is_separate(it)).collect();
     let is_outcome = linked.waiting.is_empty() || (has_signed && !linked.receipts.is_empty());
+    let waiting = list(linked.waiting.iter().map(|it| it.request));
     let title = match incident {
-        _ if is_outcome => "Approval accepted",
-        Some(incident) => &incident.headline,
-        None => "Approval needed",
+        _ if linked.waiting.is_empty() => "Approval accepted".to_owned(),
+        _ if is_outcome => format!("Not finished: {waiting} still waiting"),
+        Some(incident) => incident.headline.clone(),
+        None => "Approval needed".to_owned(),
     };
+    let signer = linked.receipts.last().map(|it| &it.user);
+    let unsigned = || {
+        linked.waiting.iter().filter(|it| signer.is_some_and(|user| !it.signed_by.contains(user)))
+    };
+    let others =
+        || linked.waiting.iter().filter(|it| together.iter().all(|one| one.request != it.request));
     let content = html! {
         @if let Some(incident) = incident.filter(|_| !is_outcome) { p { (super::incidents::format_as_sentence(&incident.effect)) } }
+        @if is_outcome && unsigned().next().is_some() {
+            @for it in unsigned() { (request::left_out(it, snapshot)) }
+            a.button.primary href="?" { "Review " (list(unsigned().map(|it| it.request))) }
+        }
         (outcomes)
-        @if is_outcome {
-            @if !linked.waiting.is_empty() { p { a href="?" { "Show the waiting requests" } } }
-        } @else {
+        @if !is_outcome {
             @for it in &linked.waiting { (request::render(it, snapshot, is_separate(it))) }
             @if !signable.is_empty() {
                 label { span { "Reason, for the audit log (optional)" } input #reason maxlength=(REASON_CHARS_MAX) placeholder="approved with a passkey" autocomplete="off"; }
                 @if together.len() > 1 { p.muted { "Your passkey asks once for each request." } }
                 (action(html! {
                     @if !together.is_empty() {
+                        @for it in others() { (request::left_out(it, snapshot)) }
                         ul.moves { @for it in &together { (request::summary(it, snapshot)) } }
                         button.primary #approve { "Approve " (list(together.iter().map(|it| it.request))) }
                     }
@@ -57,7 +68,7 @@ pub async fn approval(
             }
         }
     };
-    document(Some(&snapshot.status.at.cluster), title, &content)
+    document(Some(&snapshot.status.at.cluster), &title, &content)
 }
 
 pub fn home() -> String {

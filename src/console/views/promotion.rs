@@ -1,23 +1,24 @@
 //! The promotions page: one promotion's timeline, and the list of recent promotions.
 
-use super::charts;
 use super::widgets::DisplaySeverity::{Bad, Busy, Good, Neutral, Warn};
 use super::widgets::{
     DisplaySeverity, badge, command, describe_promotion, panel, promotion_link, render_reading,
     table, time, time_of_day,
 };
+use super::{charts, incidents};
 use crate::monitor::NodeSnapshot;
 use crate::page::{PageAddress, ViewKind};
 use crate::sources::promotions::PromotionSource;
 use cryptorun_core::model::promotion::{
     Promotion, PromotionId, PromotionOutcome, State, StepRecord, StepState,
 };
+use cryptorun_core::model::users::format_missing_approvers;
 use cryptorun_core::types::time::{LogTime, WallTime};
 use cryptorun_core::wire::PromotionStatus;
 use cryptorun_view::render::promotion::{
     actual_loss, approval_progress, reason, short_state, state,
 };
-use cryptorun_view::render::text::{format_measured_ms, or_none};
+use cryptorun_view::render::text::{format_measured_ms, list, or_none};
 use maud::{Markup, html};
 
 /// Shows the named promotion, or else the newest.
@@ -39,7 +40,7 @@ pub async fn render(
         Some(Err(error)) => html! { p.alert.warn { (error) } },
         None => html! {},
     };
-    let list = render_reading("recent-list", &recent, |all| match all.is_empty() {
+    let recent_list = render_reading("recent-list", &recent, |all| match all.is_empty() {
         true => {
             html! { p.muted { "No scope has been moved yet. " a href="./approvals#move" { "Plan a switchover" } } }
         }
@@ -48,9 +49,20 @@ pub async fn render(
             table("promotions", &["Id", "Requested", "Move", "By", "State", "Write pause"], rows)
         }
     });
+    let shown = page.get("id").and_then(|it| it.parse().ok()).or(newest);
+    let is_other = |it: &&PromotionStatus| {
+        it.promotion.state == State::Waiting && Some(it.promotion.id) != shown
+    };
+    let waiting: Vec<_> = snapshot.promotions.iter().filter(is_other).collect();
     html! {
+        @if !waiting.is_empty() {
+            section.panel.warn #waiting {
+                h2 { "Not finished: " (list(waiting.iter().map(|it| it.promotion.id))) " still waiting" }
+                @for it in waiting { (incidents::request(it, snapshot, snapshot.me.waiting.contains(&it.promotion.id))) }
+            }
+        }
         div #details { (details) }
-        (panel("recent", "Recent promotions", html! { (list) (command("cryptorun replication history")) }))
+        (panel("recent", "Recent promotions", html! { (recent_list) (command("cryptorun replication history")) }))
     }
 }
 
@@ -82,7 +94,7 @@ fn state_badge(promotion: &Promotion) -> Markup {
         State::Ended(PromotionOutcome::Expired | PromotionOutcome::Void { .. }) => Warn,
         State::Ended(_) => Neutral,
     };
-    badge(severity, short_state(promotion))
+    html! { (badge(severity, short_state(promotion))) @if promotion.waived_approvals > 0 { " " (badge(Bad, "broke glass")) } }
 }
 
 fn details(status: &PromotionStatus, snapshot: &NodeSnapshot) -> Markup {
@@ -94,6 +106,12 @@ fn details(status: &PromotionStatus, snapshot: &NodeSnapshot) -> Markup {
             div.request {
                 p #state aria-live="polite" { (state(it)) }
                 @if snapshot.me.waiting.contains(&it.id) { a.button.primary href={ "./approvals#" (it.id) } { "Review " (it.id) } }
+            }
+            @if it.waived_approvals > 0 {
+                p.alert.bad #glass {
+                    "This move broke glass: it went ahead without " (format_missing_approvers(it.waived_approvals)) ". "
+                    @if status.needs_review { "Another user must review it: " code { "cryptorun replication review " (it.id) } } @else { "It has been reviewed." }
+                }
             }
             dl.figures {
                 (figure("Write pause", write_pause(it)))
@@ -118,7 +136,12 @@ fn timeline(status: &PromotionStatus, now: LogTime) -> Markup {
     for (user, approval) in it.approvals.iter() {
         let reason =
             approval.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
-        events.push((approval.at.wall, Good, "approved", format!("by {user}{reason}")));
+        events.push((
+            approval.at.wall,
+            if it.waived_approvals > 0 { Warn } else { Good },
+            "approved",
+            format!("by {user}{reason}"),
+        ));
     }
     for receipt in
         status.rung.iter().filter(|receipt| it.agreed.is_none_or(|at| receipt.at.wall < at.wall))

@@ -97,13 +97,76 @@ pub fn select<T: Display>(
     options: impl IntoIterator<Item = T>,
     chosen: &str,
 ) -> Markup {
+    labelled_select(label, name, options.into_iter().map(|it| (it.to_string(), it)), chosen)
+}
+
+/// Renders a choice between values that each have a text.
+pub fn labelled_select<V: AsRef<str>, T: Display>(
+    label: &str,
+    name: &str,
+    options: impl IntoIterator<Item = (V, T)>,
+    chosen: &str,
+) -> Markup {
     html! {
         label {
             span { (label) }
             select name=(name) {
-                @for option in options.into_iter().map(|it| it.to_string()) {
-                    option selected[option == chosen] { (option) }
-                }
+                @for (value, text) in options { option value=(value.as_ref()) selected[value.as_ref() == chosen] { (text) } }
+            }
+        }
+    }
+}
+
+/// Renders the field of a page's parameter, with what is wrong with its value.
+pub fn field(
+    page: &PageAddress,
+    label: &str,
+    name: &str,
+    example: &str,
+    error: Option<String>,
+) -> Markup {
+    html! {
+        label.short.invalid[error.is_some()] id={ "field-" (name) } {
+            span { (label) }
+            input name=(name) value=[page.get(name)] placeholder=(example) maxlength="40" aria-invalid=[error.as_ref().map(|_| "true")];
+            @if let Some(error) = error { small role="alert" { (error) } }
+        }
+    }
+}
+
+/// Returns a count with its unit, such as `1 pair` or `2 pairs`.
+pub fn count_of(count: usize, unit: &str) -> String {
+    format!("{count} {unit}{}", if count == 1 { "" } else { "s" })
+}
+
+/// The part of a long list that a page's parameter `page` selects.
+pub struct Pager<'a> {
+    page: &'a PageAddress,
+    number: usize,
+    pages: usize,
+    size: usize,
+}
+
+impl<'a> Pager<'a> {
+    pub fn new(page: &'a PageAddress, count: usize, size: usize) -> Self {
+        let pages = count.div_ceil(size).max(1);
+        let number = page.get("page").and_then(|it| it.parse().ok()).unwrap_or(1).clamp(1, pages);
+        Self { page, number, pages, size }
+    }
+
+    pub fn part_of<'b, T>(&self, all: &'b [T]) -> &'b [T] {
+        all.chunks(self.size).nth(self.number - 1).unwrap_or_default()
+    }
+
+    /// Renders links that scroll to the element `anchor`.
+    pub fn render(&self, anchor: &str) -> Markup {
+        let Self { page, number, pages, .. } = *self;
+        let turn = |number: usize, label: &str| html! { a.button id={ "page-" (label) } href={ (page.with("page", number).link()) "#" (anchor) } { (label) } };
+        html! {
+            div.pager #pager {
+                @if pages > 1 { span.muted { "Page " (number) " of " (pages) } }
+                @if number > 1 { (turn(number - 1, "Previous")) }
+                @if number < pages { (turn(number + 1, "Next")) }
             }
         }
     }
@@ -118,18 +181,19 @@ pub fn other_parameters(page: &PageAddress, replaced: &[&str]) -> Markup {
     html! { @for (name, value) in kept { input type="hidden" name=(name) value=(value); } }
 }
 
-/// Renders links that each set the query parameter `name` and scroll to the panel `anchor`.
+/// Renders links that each set the query parameter `name`.
 pub fn choices(
     page: &PageAddress,
-    anchor: &str,
+    label: &str,
     name: &str,
     options: &[&str],
     chosen: &str,
 ) -> Markup {
     html! {
-        div.choices role="group" aria-label=(name) {
+        div.choices role="group" aria-label=(label) {
+            span.muted aria-hidden="true" { (label) }
             @for option in options {
-                a href={ (page.with(name, option).link()) "#" (anchor) } aria-current=[(*option == chosen).then_some("true")] { (option) }
+                a href=(page.with(name, option).link()) aria-current=[(*option == chosen).then_some("true")] { (option) }
             }
         }
     }

@@ -6,7 +6,7 @@ use crate::problem::ApiResult;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use cryptorun_core::model::command::Outcome;
-use cryptorun_core::wire::{Accepted, PromotionRequest, PromotionStatus, ReasonRequest};
+use cryptorun_core::wire::{Accepted, PromotionRequest, PromotionStatus};
 
 /// Responds with 200 and the plan for a dry run, or with 202 and the promotion's `Location` for a real request.
 pub(super) async fn create(call: ApiCall) -> ApiResult<Response> {
@@ -63,8 +63,10 @@ pub(super) async fn deny(call: ApiCall) -> JsonResult<Accepted> {
 }
 
 pub(super) async fn cancel(call: ApiCall) -> JsonResult<Accepted> {
-    let (key, id, _) = (call.idempotency_key()?, call.id()?, call.body::<ReasonRequest>()?);
-    call.service.cancel(&call.caller, key, id).await.map(Json)
+    call.service
+        .cancel(&call.caller, call.idempotency_key()?, call.id()?, call.body()?)
+        .await
+        .map(Json)
 }
 
 pub(super) async fn pause(call: ApiCall) -> JsonResult<Accepted> {

@@ -3,7 +3,7 @@
 use super::{ApiCall, Json, JsonResult};
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::config::edit::Edit;
-use cryptorun_core::wire::{Accepted, ReasonRequest, RuleStatus};
+use cryptorun_core::wire::{Accepted, RuleStatus};
 
 pub(super) async fn config(call: ApiCall) -> JsonResult<ClusterConfig> {
     call.service.config(call.read_options()?).await.map(Json)
@@ -41,6 +41,8 @@ pub(super) async fn deny(call: ApiCall) -> JsonResult<Accepted> {
 }
 
 pub(super) async fn cancel(call: ApiCall) -> JsonResult<Accepted> {
-    let (key, id, _) = (call.idempotency_key()?, call.id()?, call.body::<ReasonRequest>()?);
-    call.service.cancel_rule(&call.caller, key, id).await.map(Json)
+    call.service
+        .cancel_rule(&call.caller, call.idempotency_key()?, call.id()?, call.body()?)
+        .await
+        .map(Json)
 }

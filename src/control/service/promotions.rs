@@ -179,8 +179,10 @@ impl Service {
         caller: &Caller,
         key: Option<&str>,
         promotion: PromotionId,
+        ReasonRequest { reason }: ReasonRequest,
     ) -> ApiResult<Accepted> {
-        self.submit(caller, key, Command::Cancel(Cancel { promotion })).await
+        check_reason_length(reason.as_deref())?;
+        self.submit(caller, key, Command::Cancel(Cancel { promotion, reason })).await
     }
 
     /// Handles `POST /v1/pauses`.

@@ -12,6 +12,7 @@ use cryptorun_core::model::record::{Request, RequestKey};
 use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::model::tls_key::describe_expiry;
+use cryptorun_core::model::users::Actor;
 use cryptorun_core::model::users::OperatorId;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{
@@ -267,6 +268,17 @@ impl Service {
                 .rules()
                 .values()
                 .filter(|rule| views::can_approve_rule(machine, rule, caller))
+                .map(|rule| rule.id)
+                .collect(),
+            requested: machine
+                .rules()
+                .values()
+                .filter(|rule| {
+                    rule.is_open()
+                        && caller
+                            .operator()
+                            .is_some_and(|it| rule.requester == Actor::Person(it.clone()))
+                })
                 .map(|rule| rule.id)
                 .collect(),
         }))

@@ -159,8 +159,10 @@ impl Service {
         caller: &Caller,
         key: Option<&str>,
         rule: RuleId,
+        ReasonRequest { reason }: ReasonRequest,
     ) -> ApiResult<Accepted> {
-        self.submit(caller, key, Command::CancelRules(CancelRules { rule })).await
+        check_reason_length(reason.as_deref())?;
+        self.submit(caller, key, Command::CancelRules(CancelRules { rule, reason })).await
     }
 
     /// Handles `POST /v1/cluster/preference`.

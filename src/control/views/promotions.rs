@@ -41,6 +41,7 @@ pub fn promotion_status(
         differences,
         silence: Silence::of(machine, promotion),
         rung: receipts_for(machine, promotion),
+        needs_review: machine.unreviewed_break_glass().contains_key(&promotion.id),
         promotion: promotion.clone(),
     }
 }

@@ -518,7 +518,11 @@ mod tests {
         let mut world = World::running(Mode::Approve);
         for _ in 0..20 {
             let promotion = world.switchover("us-west-2");
-            apply(&mut world, Actor::Person("ana".into()), Command::Cancel(Cancel { promotion }));
+            apply(
+                &mut world,
+                Actor::Person("ana".into()),
+                Command::Cancel(Cancel { promotion, reason: None }),
+            );
         }
         assert_eq!(world.machine.promotions().len(), 20);
         assert_eq!(world.machine.recent_promotions(Millis::mins(1)).len(), 20);

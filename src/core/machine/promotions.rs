@@ -144,6 +144,7 @@ impl Machine {
             ended: None,
         };
         let promotion = Promotion {
+            waived_approvals: 0,
             id,
             kind: request.kind,
             scope: request.scope.clone(),
@@ -231,6 +232,7 @@ impl Machine {
         self.require_before_reserve(&promotion)?;
         let by = context.actor.clone();
         self.stop_early(context, &promotion, promotion::PromotionOutcome::Cancelled { by });
+        self.append_cancel_reason(context, promotion.id, cancel.reason.as_deref());
         Ok(Outcome::Done)
     }
 

@@ -263,17 +263,15 @@ impl Machine {
         cancel: &CancelRules,
     ) -> CommandResult {
         let by = context.require_user(Role::Operator)?;
-        if self.cancel_scheduled(context, &by, cancel.rule)?
-            || self.cancel_drill(context, &by, cancel.rule)?
+        if !self.cancel_scheduled(context, &by, cancel.rule)?
+            && !self.cancel_drill(context, &by, cancel.rule)?
         {
-            return Ok(Outcome::Done);
+            if self.waiting_rule(cancel.rule)?.requester != *context.actor {
+                self.require_global_role(&by, Role::Approver)?;
+            }
+            self.end_rule(context, cancel.rule, rules::RuleOutcome::Cancelled { by });
         }
-        let rule = self.waiting_rule(cancel.rule)?;
-        let (id, own) = (rule.id, rule.requester == *context.actor);
-        if !own {
-            self.require_global_role(&by, Role::Approver)?;
-        }
-        self.end_rule(context, id, rules::RuleOutcome::Cancelled { by });
+        self.append_cancel_reason(context, cancel.rule, cancel.reason.as_deref());
         Ok(Outcome::Done)
     }
 

@@ -305,6 +305,9 @@ pub struct Promotion {
     pub evidence: Hash,
     /// The number of distinct approvers needed.
     pub people_needed: u32,
+    /// The number of approvals that breaking glass took off `people_needed`.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub waived_approvals: u32,
     /// The approvals. Without signed approvals, a user's own request counts as one.
     pub approvals: Approvals,
     pub state: State,
@@ -327,6 +330,10 @@ pub struct Promotion {
     pub loss: Loss,
     pub measured: Measured,
     pub ended: Option<Stamp>,
+}
+
+fn is_zero(count: &u32) -> bool {
+    *count == 0
 }
 
 impl Promotion {

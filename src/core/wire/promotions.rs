@@ -89,6 +89,9 @@ pub struct PromotionStatus {
     pub silence: Option<Silence>,
     /// The retained receipts of the promotion's notifications, oldest first.
     pub rung: Vec<Receipt>,
+    /// Whether the promotion broke glass, and no second user has reviewed that yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_review: bool,
 }
 
 /// `POST /v1/promotions/{id}/approve|deny|cancel`.

@@ -219,7 +219,8 @@ pub fn approval_progress(p: &Promotion) -> String {
         true => "nobody yet".to_owned(),
         false => list(p.approvals.keys()),
     };
-    format!("{} of {}: {have}", p.approvals.len(), p.people_needed)
+    let glass = if p.waived_approvals > 0 { ", by breaking glass" } else { "" };
+    format!("{} of {}: {have}{glass}", p.approvals.len(), p.people_needed + p.waived_approvals)
 }
 
 /// Renders one promotion in full.

@@ -1,16 +1,17 @@
 //! Says when recovery was last rehearsed: each scope's last backup and last drill.
 
+use super::table::{Cell, Tone};
 use super::text::{format_age, list, one_line};
 use cryptorun_core::model::backup_state::BackupState;
-use cryptorun_core::model::drill::DrillStatus;
+use cryptorun_core::model::drill::{DrillResult, DrillStatus};
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{ScopeStatus, Status};
 use std::collections::BTreeMap;
 
-/// Returns one line for each backup that is some scope's best, and one for each drill.
-pub fn readiness_lines(status: &Status) -> Vec<String> {
-    let (now, mut backups) = (status.at.wall, BTreeMap::<String, Vec<_>>::new());
+/// Returns one line for each backup that is some scope's best.
+pub fn backups(status: &Status) -> Vec<Cell> {
+    let (now, mut backups) = (status.at.wall, BTreeMap::<_, Vec<_>>::new());
     if status.scopes.iter().any(|it| !it.backups.is_empty()) {
         for scope in
             status.scopes.iter().filter(|it| [Tier::Warm, Tier::Cold].contains(&it.scope.tier))
@@ -18,20 +19,37 @@ pub fn readiness_lines(status: &Status) -> Vec<String> {
             backups.entry(describe_backup(scope, now)).or_default().push(&scope.scope);
         }
     }
-    let backups =
-        backups.into_iter().map(|(text, scopes)| format!("backup of {}: {text}", list(scopes)));
-    let drills = status.scopes.iter().filter_map(|it| it.drill.as_ref());
-    backups.chain(drills.map(|it| describe_drill(it, now))).collect()
+    let line = |((text, needs_attention), scopes)| {
+        Cell::toned(format!("backup of {}: {text}", list(scopes)), tone(needs_attention))
+    };
+    backups.into_iter().map(line).collect()
 }
 
-fn describe_backup(scope: &ScopeStatus, now: WallTime) -> String {
+pub fn drills(status: &Status) -> Vec<Cell> {
+    let line = |it: &DrillStatus| {
+        let has_failed = it.last.as_ref().is_some_and(|it| it.result == DrillResult::Failed);
+        Cell::toned(describe_drill(it, status.at.wall), tone(has_failed))
+    };
+    status.scopes.iter().filter_map(|it| it.drill.as_ref()).map(line).collect()
+}
+
+pub fn readiness_lines(status: &Status) -> Vec<String> {
+    backups(status).into_iter().chain(drills(status)).map(|it| it.text).collect()
+}
+
+fn tone(needs_attention: bool) -> Tone {
+    if needs_attention { Tone::Warn } else { Tone::Plain }
+}
+
+/// Also returns whether the backup needs attention.
+fn describe_backup(scope: &ScopeStatus, now: WallTime) -> (String, bool) {
     let best = scope.backups.iter().max_by_key(|(_, it)| (!it.needs_attention(now), it.at));
     let Some((
         region,
         state @ BackupState { at: Some(at), verified_at, damaged_files, tried_at, .. },
     )) = best
     else {
-        return "NONE".to_owned();
+        return ("NONE".to_owned(), true);
     };
     let ago = |at: &WallTime| format_age(now.since(*at));
     let verified = match (verified_at, damaged_files) {
@@ -42,7 +60,10 @@ fn describe_backup(scope: &ScopeStatus, now: WallTime) -> String {
     let overdue = if state.needs_attention(now) && *damaged_files == 0 { ", OVERDUE" } else { "" };
     let tried =
         tried_at.map(|it| format!("; restored on trial {} ago", ago(&it))).unwrap_or_default();
-    format!("taken {} ago in {region}{overdue}; {verified}{tried}", ago(at))
+    (
+        format!("taken {} ago in {region}{overdue}; {verified}{tried}", ago(at)),
+        state.needs_attention(now),
+    )
 }
 
 fn describe_drill(drill: &DrillStatus, now: WallTime) -> String {

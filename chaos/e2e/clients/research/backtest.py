@@ -31,7 +31,7 @@ def check_backtest(week: Week) -> None:
     check("each equals the independent calculation", not wrong, wrong)
     total = math.prod(1 + it for it in expected.values()) - 1
     check("so does the printed result", f"momentum after fees {total:+7.2%}" in printed, total)
-    check("it prints the cluster's warning and its own", printed.count("warning: ") >= 2, printed)
+    check("it says that the universe is reconstructed", "is reconstructed" in printed, printed)
 
 
 def change(week: Week, symbol: str, since: int, until: int) -> float:

@@ -60,14 +60,14 @@ class Week:
         return self.lists(symbol).price_before(at)
 
     def tradable(self, at: int) -> list[str]:
-        """Returns the members of the universe, or all stored pairs while the membership is unknown."""
+        """Returns the members of the universe. Before the record, they are the rule's matches that traded."""
         if at >= self.recorded_since:
             return FIRST_PAIRS if at < self.joined_at else PAIRS
         return [*PAIRS, *(symbol for symbol, closes in self.imported.items() if at in closes)]
 
     def start(self, at: int, pairs: list[str]) -> None:
         self.host.clock_offset_seconds = round(at - time.time())
-        self.host.start("--lookback=10d", f"--symbols={','.join(pairs).replace('/', '*/')}")
+        self.host.start("--lookback=10d", f"--symbols={','.join([*pairs, *self.imported]).replace('/', '*/')}")
         wait_for("start", self.host.is_ready, WAIT_SECONDS_MAX)
         self.market = cryptorun.connect(self.host.bundle())
 

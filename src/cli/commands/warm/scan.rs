@@ -1,31 +1,30 @@
 //! `warm scan`: filters and ranks symbols by their factors, now or in the past.
 
-mod columns;
 mod table;
 
 use super::{fetch_rows, find_worker, incomplete_response};
 use crate::commands::selection::{
     CopyArgs, SourceArgs, download_rows, origin_line, print_warnings, time_params,
 };
-use crate::{CommandResult, Context, Exit, Failure};
+use crate::{CommandResult, Context, Exit};
 use clap::Args;
-use columns::Column;
-use cryptorun_archive::fetch::{FetchKind, FetchState, FetchStatus};
+use cryptorun_archive::fetch::FetchStatus;
 use cryptorun_archive::interval::Interval;
 use cryptorun_archive::responses::DataFactors;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::quality::UnprovenReason;
 use cryptorun_core::types::time::WallTime;
-use cryptorun_platform::settings::parse_amount;
-use cryptorun_view::args::{Format, parse_span, parse_time_or_age};
+use cryptorun_view::args::{Format, parse_time_or_age};
 use cryptorun_view::client::query;
-use cryptorun_view::render::text::one_line;
+use cryptorun_view::scan::columns::{self, Column};
+use cryptorun_view::scan::{
+    self, MAX_SPREAD, MIN_DEPTH, MIN_TURNOVER, ORDERS, STATUSES, TRADED_WITHIN,
+};
 use futures_util::TryStreamExt;
 use std::time::Duration;
 use tokio::time::timeout;
 
 const DEFAULT_LIMIT: u32 = 20;
-const STATUSES: [&str; 5] = ["trading", "halted", "delisted", "unfollowed", "imported"];
 /// How long a scan waits for the look-back's progress, which only explains missing factors.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -34,17 +33,17 @@ pub struct Scan {
     #[command(flatten)]
     sources: SourceArgs,
     /// Only pairs with this turnover in 24 hours, in the quote currency, such as 250k
-    #[arg(long, value_name = "AMOUNT", value_parser = parse_amount)]
-    min_turnover: Option<f64>,
+    #[arg(long, value_name = "AMOUNT", value_parser = MIN_TURNOVER.parse)]
+    min_turnover: Option<String>,
     /// Only pairs whose mean spread over 60 seconds is at most this, in basis points or such as 0.2%
-    #[arg(long, value_name = "BPS", value_parser = parse_basis_points)]
-    max_spread: Option<f64>,
+    #[arg(long, value_name = "BPS", value_parser = MAX_SPREAD.parse)]
+    max_spread: Option<String>,
     /// Only pairs with this depth on each side within 2 % of the price, in the quote currency
-    #[arg(long, value_name = "AMOUNT", value_parser = parse_amount)]
-    min_depth: Option<f64>,
+    #[arg(long, value_name = "AMOUNT", value_parser = MIN_DEPTH.parse)]
+    min_depth: Option<String>,
     /// Only pairs with a trade within this span, such as 15m
-    #[arg(long, value_name = "SPAN", value_parser = parse_span)]
-    traded_within: Option<Duration>,
+    #[arg(long, value_name = "SPAN", value_parser = TRADED_WITHIN.parse)]
+    traded_within: Option<String>,
     /// Only pairs with one of these statuses
     #[arg(long, value_delimiter = ',', ignore_case = true, value_parser = STATUSES)]
     status: Vec<String>,
@@ -55,7 +54,7 @@ pub struct Scan {
     #[arg(long, value_name = "FACTOR", default_value = "24h", value_parser = columns::parse_sort)]
     sort: String,
     /// Highest first, lowest first, or largest absolute value first [default: asc for a spread, otherwise desc]
-    #[arg(long, value_parser = ["desc", "asc", "abs"])]
+    #[arg(long, value_parser = ORDERS)]
     order: Option<String>,
     /// Maximum number of rows for each time [default: 20, or all with --since]
     #[arg(long)]
@@ -142,11 +141,7 @@ impl Scan {
     /// Returns the query parameters, each with a leading `&`. Only given options are sent, because a worker rejects the
     /// parameters that it does not know.
     fn query(&self) -> String {
-        let order = self.order.as_deref().unwrap_or(if self.sort.starts_with("spread") {
-            "asc"
-        } else {
-            "desc"
-        });
+        let order = self.order.as_deref().unwrap_or(scan::default_order(&self.sort));
         let limit = self.limit.or(self.since.is_none().then_some(DEFAULT_LIMIT));
         let others = [
             ("sort", Some(self.sort.clone())),
@@ -165,15 +160,13 @@ impl Scan {
     /// Returns each filter's parameter, its value, and the field that it tests.
     fn filters(&self) -> [(&'static str, Option<String>, &'static str); 5] {
         let statuses = (!self.status.is_empty()).then(|| self.status.join(",").to_lowercase());
+        let typed =
+            |it: scan::Filter, value: &Option<String>| (it.parameter, value.clone(), it.field);
         [
-            ("min_turnover", self.min_turnover.map(|it| it.to_string()), "turnover_24h"),
-            ("max_spread_bps", self.max_spread.map(|it| it.to_string()), "spread_mean_bps"),
-            ("min_depth", self.min_depth.map(|it| it.to_string()), "depth_2"),
-            (
-                "traded_within",
-                self.traded_within.map(|it| format!("{}ms", it.as_millis())),
-                "last_trade",
-            ),
+            typed(MIN_TURNOVER, &self.min_turnover),
+            typed(MAX_SPREAD, &self.max_spread),
+            typed(MIN_DEPTH, &self.min_depth),
+            typed(TRADED_WITHIN, &self.traded_within),
             ("status", statuses, "status"),
         ]
     }
@@ -218,26 +211,6 @@ async fn lookback_progress(group: &str, context: &Context) -> Option<String> {
         find_worker(&ScopeId::new(Tier::Cold, group), None, context).await.ok()?;
     let path = format!("/v1/cold/fetches?scope={}", query(&scope.to_string()));
     let fetches: Vec<FetchStatus> = context.client.at(&worker).get(&path).await.ok()?;
-    let it = fetches.iter().find(|it| it.kind == FetchKind::Lookback)?;
-    if it.state != FetchState::Running || it.sources_ready == it.sources {
-        return None;
-    }
-    let problem = it.problem.as_ref().map(|it| format!(" ({})", one_line(it))).unwrap_or_default();
-    Some(format!(
-        "history is being fetched, and {} of {} pairs have theirs{problem}; watch it with: cryptorun cold fetch --lookback\n",
-        it.sources_ready, it.sources
-    ))
-}
-
-/// Parses a spread: `20`, `20bps` or `0.2%`.
-fn parse_basis_points(text: &str) -> Result<f64, Failure> {
-    let text = text.trim().to_lowercase();
-    let (number, exponent) = match text.strip_suffix('%') {
-        Some(percent) => (percent, "e2"),
-        None => (text.trim_end_matches("bps").trim_end_matches("bp"), ""),
-    };
-    let value = format!("{}{exponent}", number.trim()).parse::<f64>().ok();
-    value.filter(|it| it.is_finite() && *it >= 0.0).ok_or_else(|| {
-        Failure::usage("write basis points, such as 20, or a percentage, such as 0.2%")
-    })
+    let (_, progress) = scan::lookback_progress(&fetches)?;
+    Some(format!("{progress}; watch it with: cryptorun cold fetch --lookback\n"))
 }

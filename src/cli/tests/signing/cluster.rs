@@ -120,6 +120,7 @@ impl Node {
         let config = self.machine.cluster().unwrap().config.clone();
         Ok(match (method.as_str(), &parts[..]) {
             ("GET", ["whoami"]) => json!(WhoAmI {
+                requested: Vec::new(),
                 local_age: None,
                 spiffe: format!("spiffe://test.example/cryptorun/demo/person/global/{user}"),
                 grants: config.people[user].grants.clone(),

@@ -2,12 +2,11 @@
 
 use crate::monitor::NodeSnapshot;
 use crate::public::site::{ApprovalSite, Receipt};
+use crate::views::approvals::rule_state;
 use crate::views::widgets::DisplaySeverity::{self, Bad, Busy, Good};
 use crate::views::widgets::badge;
 use cryptorun_core::model::promotion::{Promotion, PromotionOutcome, State};
-use cryptorun_core::model::rules::{RuleOutcome, RuleState};
 use cryptorun_core::model::statement::ProposalId;
-use cryptorun_core::model::users::format_missing_approvers;
 use cryptorun_core::wire::RuleStatus;
 use cryptorun_view::render::promotion::state;
 use cryptorun_view::render::text::list;
@@ -47,7 +46,7 @@ async fn progress(
         (ProposalId::Promotion(id), None) => {
             of_promotion(&site.promotions.ended(id, snapshot).await.value?.promotion)
         }
-        (ProposalId::Rule(id), None) => of_rule(&*site.rule(id, snapshot).await.value?),
+        (ProposalId::Rule(id), None) => of_rule(&*site.promotions.rule(id, snapshot).await.value?),
     })
 }
 
@@ -61,13 +60,7 @@ fn of_promotion(promotion: &Promotion) -> Progress {
     Progress { severity, what: format!("{scope}: {from} → {to}"), state: state(promotion) }
 }
 
-fn of_rule(RuleStatus { rule, what, people_missing, .. }: &RuleStatus) -> Progress {
-    let (severity, state) = match &rule.state {
-        RuleState::Waiting => {
-            (Busy, format!("waits for {}", format_missing_approvers(*people_missing)))
-        }
-        RuleState::Ended(outcome @ RuleOutcome::Applied) => (Good, outcome.to_string()),
-        RuleState::Ended(outcome) => (Bad, outcome.to_string()),
-    };
-    Progress { severity, what: what.clone(), state: format!("{} {state}", rule.id) }
+fn of_rule(rule: &RuleStatus) -> Progress {
+    let (severity, state) = rule_state(rule);
+    Progress { severity, what: rule.what.clone(), state }
 }

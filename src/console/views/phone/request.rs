@@ -1,13 +1,15 @@
 //! One waiting request on a phone. Its terms are taken from the statement, so that they are what the passkey signs.
 
-use crate::facts::{Facts, target_checks};
+use crate::facts::{Facts, failed_checks, target_checks};
 use crate::monitor::NodeSnapshot;
+use crate::views::incidents::format_as_sentence;
 use crate::views::widgets::{DisplaySeverity, badge, folded_statements, roster_changes, time};
 use cryptorun_core::model::decision::{Decision, PredicateName, Verdict};
 use cryptorun_core::model::statement::{Purpose, Statement};
-use cryptorun_core::model::users::format_missing_approvers;
+use cryptorun_core::model::users::{Actor, format_missing_approvers};
 use cryptorun_core::wire::{PromotionStatus, StatementStatus, Status};
 use cryptorun_view::render::decision::format_predicate_value;
+use cryptorun_view::render::promotion::reason;
 use cryptorun_view::render::text::list;
 use cryptorun_view::signing::{CheckedStatement, Terms};
 use maud::{Markup, html};
@@ -26,12 +28,21 @@ pub fn obstacle(status: &StatementStatus, snapshot: &NodeSnapshot) -> Option<Str
     is_blocked.then(|| "It cannot be approved until its conditions pass.".to_owned())
 }
 
-/// Returns whether a check of the target's data fails for a promotion.
-pub fn has_failed_check(status: &StatementStatus, snapshot: &NodeSnapshot) -> bool {
-    let decision = snapshot.promotion(status.request).and_then(|it| it.decision.as_ref());
-    decision.is_some_and(|it| {
-        target_checks(it, &snapshot.status).iter().any(|it| it.verdict == Verdict::No)
-    })
+/// Returns the checks of the target's data that fail for a promotion, as a phrase.
+pub fn failed_check(status: &StatementStatus, snapshot: &NodeSnapshot) -> Option<String> {
+    failed_checks(snapshot.promotion(status.request)?.decision.as_ref()?, &snapshot.status)
+}
+
+/// Says that a request is not part of an approval, and why.
+pub fn left_out(status: &StatementStatus, snapshot: &NodeSnapshot) -> Markup {
+    let StatementStatus { request, statement, .. } = status;
+    let cause = failed_check(status, snapshot).map(|it| format_as_sentence(&it));
+    html! {
+        p.alert.warn.left-out {
+            strong { (request) " " (statement.get("scope").unwrap_or(statement.action())) " is not included and still needs you. " }
+            (obstacle(status, snapshot).or(cause).unwrap_or_default())
+        }
+    }
 }
 
 /// Describes a request in one line, with the loss that its approval accepts.
@@ -43,7 +54,7 @@ pub fn summary(status: &StatementStatus, snapshot: &NodeSnapshot) -> Markup {
             strong { (request) } " "
             @if let Some(PromotionStatus { promotion, .. }) = snapshot.promotion(*request) {
                 (line("scope")) " → " (line("to")) "; possible loss: " strong { (promotion.bound.loss_ceiling.describe(promotion.scope.tier)) }
-                @if has_failed_check(status, snapshot) { " " (badge(DisplaySeverity::Bad, "check fails")) }
+                @if failed_check(status, snapshot).is_some() { " " (badge(DisplaySeverity::Bad, "check fails")) }
             } @else { (statement.action()) ", as shown above" }
         }
     }
@@ -58,6 +69,9 @@ pub fn render(status: &StatementStatus, snapshot: &NodeSnapshot, is_separate: bo
     let decision = promotion.and_then(|it| it.decision.as_ref());
     let facts = decision.map(|it| Facts::of(it, &snapshot.status).encode());
     let obstacle = obstacle(status, snapshot);
+    // A statement has the controller's reason in the audit log's wording.
+    let by_controller = promotion.filter(|it| it.promotion.requester == Actor::Controller);
+    let own_words = by_controller.map(|it| reason(&it.promotion));
     html! {
         section.panel id=(request) data-nonce=[obstacle.is_none().then(|| line("nonce"))] data-facts=[facts] data-separate[is_separate] {
             h2 { (request) " " (statement.get("kind").unwrap_or(statement.action())) }
@@ -68,7 +82,7 @@ pub fn render(status: &StatementStatus, snapshot: &NodeSnapshot, is_separate: bo
                     dt.key { (key) } dd { (list(statement.all(key))) }
                 }
                 (roster_changes(&snapshot.roster_changes(statement)))
-                @if let Some(reason) = statement.get("reason") { dt { "Reason" } dd { (reason) } }
+                @if let Some(reason) = own_words.as_deref().or(statement.get("reason")) { dt { "Reason" } dd { (reason) } }
                 dt { "Requested by" } dd { (line("requested by")) }
                 dt { "Signed by" }
                 dd {
@@ -80,7 +94,7 @@ pub fn render(status: &StatementStatus, snapshot: &NodeSnapshot, is_separate: bo
                 dd { @match promotion { Some(it) => (time(it.promotion.expires_wall)), None => (line("expires")) } }
             }
             @if let Some(decision) = decision { (warnings(decision, &snapshot.status)) }
-            @if let Some(obstacle) = &obstacle { p.alert.bad { (obstacle) } }
+            @if let Some(obstacle) = &obstacle { p.alert.bad data-reload { (obstacle) } }
             @if is_separate { button id={ "approve-" (request) } { "Approve " (request) " anyway" } }
             (folded_statements(&[status]))
         }

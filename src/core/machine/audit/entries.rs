@@ -52,6 +52,17 @@ impl Machine {
         self.append_audit_as(context, actor.clone(), action, &request.to_string(), detail);
     }
 
+    pub(in crate::machine) fn append_cancel_reason(
+        &mut self,
+        context: &mut ApplyContext,
+        request: impl Display,
+        reason: Option<&str>,
+    ) {
+        if let Some(reason) = reason {
+            self.append_audit(context, "cancel_reason", &request.to_string(), reason);
+        }
+    }
+
     pub(in crate::machine) fn append_audit_as(
         &mut self,
         context: &mut ApplyContext,

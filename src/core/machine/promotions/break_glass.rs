@@ -63,6 +63,7 @@ impl Machine {
         self.change_promotion(context, id, |promotion| {
             missing = promotion.approvals_missing();
             promotion.people_needed -= missing;
+            promotion.waived_approvals = missing;
         });
         let detail = format!("without {missing} more: {reason}");
         self.append_audit(context, "break_glass", &id.to_string(), &detail);

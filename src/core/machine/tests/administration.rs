@@ -70,7 +70,7 @@ fn rule_change_can_be_denied_cancelled_or_expire() {
     world.propose_rule("root", drain()).unwrap();
     let waits = world.propose_rule("root", drain());
     assert_eq!(waits, Err(Refusal::RuleWaits { rule: second }));
-    let cancel = Command::CancelRules(CancelRules { rule: second });
+    let cancel = Command::CancelRules(CancelRules { rule: second, reason: None });
     world.propose_as("root", cancel).unwrap();
 
     let third = RuleId(3);

@@ -58,7 +58,9 @@ fn drill_recurs_with_one_approval_and_notifies_no_one() {
         let audited = world.machine.audit().values().rfind(|it| it.action == "drill").unwrap();
         assert!(audited.detail.contains("P-6 to us-east-1: write pause"), "{}", audited.detail);
         assert!(audited.detail.ends_with("(target 60000 ms)"), "{}", audited.detail);
-        world.run_as_user("ana", Command::CancelRules(CancelRules { rule: RuleId(1) })).unwrap();
+        world
+            .run_as_user("ana", Command::CancelRules(CancelRules { rule: RuleId(1), reason: None }))
+            .unwrap();
         world.advance(EVERY);
         assert_eq!((world.machine.promotions().len(), world.machine.drills().len()), (6, 0));
     }

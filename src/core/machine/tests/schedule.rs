@@ -83,7 +83,7 @@ fn schedule_rejects_invalid_or_second_requests_and_can_be_cancelled() {
         request_scheduled(&mut world, "eu-west-1", HOUR),
         "cryptorun replication cancel R-1",
     );
-    let cancel = || Command::CancelRules(CancelRules { rule: RuleId(1) });
+    let cancel = || Command::CancelRules(CancelRules { rule: RuleId(1), reason: None });
     assert!(world.run_as_user("guest", cancel()).is_err());
     world.run_as_user("ana", cancel()).unwrap();
     assert_eq!(rule_state(&world, 1), "cancelled by ana");

@@ -96,7 +96,7 @@ fn run_line(world: &mut World, line: &str) -> Option<String> {
         }
         "approve" => (words[2], approve_command(promotion(), optional_reason)),
         "deny" => (words[2], Command::Deny(Deny { promotion: promotion(), reason })),
-        "cancel" => (words[2], Command::Cancel(Cancel { promotion: promotion() })),
+        "cancel" => (words[2], Command::Cancel(Cancel { promotion: promotion(), reason: None })),
         "pause" => {
             let span = Millis::mins(words[1].trim_end_matches('m').parse().unwrap());
             (words[2], Command::Pause(PauseScope { scope: warm(), reason, span }))

@@ -2,6 +2,7 @@
 
 use super::AuditEntry;
 use crate::model::session::split_worker_name;
+use crate::model::statement::ProposalId;
 use crate::model::users::Actor;
 use crate::types::time::WallTime;
 
@@ -12,7 +13,8 @@ pub struct AuditFilter {
     pub by: Option<Actor>,
     /// An object that the entry's subject or detail names, such as `P-7` or `warm/global`.
     pub mentioned_object: Option<String>,
-    /// Words that must all occur in the actor, action, subject or detail, in any letter case.
+    /// Words that must all occur in the actor, action, subject or detail, in any letter case. An id such as `P-1`
+    /// must occur whole.
     pub search: Option<String>,
     /// The earliest time, inclusive.
     pub since: Option<WallTime>,
@@ -51,7 +53,11 @@ impl AuditEntry {
     fn contains_all(&self, words: &str) -> bool {
         let Self { actor, action, subject, detail, .. } = self;
         let text = format!("{actor} {action} {subject} {detail}").to_lowercase();
-        words.to_lowercase().split_whitespace().all(|word| text.contains(word))
+        words.to_lowercase().split_whitespace().all(|word| {
+            let id = word.to_uppercase();
+            let is_id = id.contains('-') && id.parse::<ProposalId>().is_ok();
+            if is_id { self.mentions(&id) } else { text.contains(word) }
+        })
     }
 
     /// Returns whether `object` is the entry's subject, or one of several such as in `warm/global P-7`.
@@ -100,9 +106,11 @@ mod tests {
             ("P-3", "see P-7."),
         ] {
             assert!(entry(subject, detail).mentions("P-7"), "{subject}: {detail}");
+            assert!(entry(subject, detail).contains_all("ana p-7"), "{subject}: {detail}");
         }
         for (subject, detail) in [("P-71", ""), ("P-3", "by P-71"), ("P-3", "P-7-old XP-7")] {
             assert!(!entry(subject, detail).mentions("P-7"), "{subject}: {detail}");
+            assert!(!entry(subject, detail).contains_all("ana p-7"), "{subject}: {detail}");
         }
     }
 

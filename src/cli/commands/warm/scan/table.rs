@@ -1,14 +1,13 @@
 //! The table of `warm scan`, which hides its least important columns until it fits the terminal.
 
-use super::columns::{COLUMNS, Column, LOWER_BOUND};
 use cryptorun_archive::responses::FactorRow;
-use cryptorun_view::render::table::{Cell, Table, Tone};
-use cryptorun_view::render::text::{NONE, format_age, format_time};
+use cryptorun_view::render::table::{Cell, Table};
+use cryptorun_view::render::text::{NONE, format_age, format_time, or_none};
+use cryptorun_view::scan::columns::{COLUMNS, Column, LOWER_BOUND};
+use cryptorun_view::scan::{ESTIMATE_LEGEND, input_cell};
 use cryptorun_view::terminal::TerminalInfo;
 
 const COLUMN_GAP: usize = 2;
-/// Begins the part of a row's reason that lists the factors that are estimated.
-const ESTIMATED: &str = "estimated";
 
 pub struct Layout {
     /// The columns of the sort order and the filters, which are never hidden.
@@ -46,7 +45,7 @@ pub fn draw(rows: &[FactorRow], layout: &Layout, terminal: &TerminalInfo) -> Str
     let is_required = |column: &Column| layout.required.iter().any(|it| it.name == column.name);
     let usual = || COLUMNS.iter().filter(|it| it.priority > 0 || is_required(it)).collect();
     for column in layout.chosen.clone().unwrap_or_else(usual) {
-        let cells = Cells::new(column.name, rows, |it| factor_cell(column, it));
+        let cells = Cells::new(column.name, rows, |it| or_none(column.cell(it)).into());
         let is_optional = layout.chosen.is_none() && !is_required(column);
         columns.push(Cells { optional: is_optional.then_some(column), ..cells });
     }
@@ -83,32 +82,6 @@ fn hide_until_it_fits(columns: &mut Vec<Cells>, room: usize) -> Vec<&'static str
     hidden
 }
 
-fn factor_cell(column: &Column, row: &FactorRow) -> Cell {
-    let Some(text) = (column.text)(row) else { return NONE.into() };
-    let is_estimated = row
-        .doubts()
-        .any(|(reason, factors)| reason == ESTIMATED && factors.contains(&column.field));
-    if is_estimated { format!("~{text}").into() } else { text.into() }
-}
-
-/// Returns "complete", or else the pair's status or the first reason why the row's input is incomplete.
-fn input_cell(row: &FactorRow) -> Cell {
-    let mut reasons = row.doubts().map(|(reason, _)| reason);
-    let (state, tone) = match (row.status.as_str(), reasons.clone().find(|it| *it != ESTIMATED)) {
-        (status, _) if row.in_universe == Some(false) && (row.complete || status == "trading") => {
-            ("not in universe", Tone::Warn)
-        }
-        _ if row.complete => ("complete", Tone::Plain),
-        ("" | "trading", Some(reason)) => (reason, Tone::Warn),
-        // Estimates are normal in a cluster's first week.
-        ("" | "trading", None) => {
-            reasons.next().map_or(("incomplete", Tone::Warn), |it| (it, Tone::Plain))
-        }
-        (status, _) => (status, Tone::Warn),
-    };
-    Cell::toned(format_args!("{state}{}", if row.revised { "*" } else { "" }), tone)
-}
-
 fn legend(columns: &[Cells], hidden: &[&str]) -> String {
     let shows = |title: &str, fits: &dyn Fn(&str) -> bool| {
         let titled = columns.iter().filter(|it| it.title.starts_with(title));
@@ -124,10 +97,7 @@ fn legend(columns: &[Cells], hidden: &[&str]) -> String {
     let units: Vec<&str> = units.into_iter().filter(|it| it.0).map(|it| it.1).collect();
     let lines = [
         (!units.is_empty()).then(|| units.join(" · ")),
-        shows("", &|it| it.starts_with('~')).then(|| {
-            "~: estimated from fetched or imported candles that lack minutes or the quote volume"
-                .to_owned()
-        }),
+        shows("", &|it| it.starts_with('~')).then(|| ESTIMATE_LEGEND.to_owned()),
         shows("INPUT", &|it| it.ends_with('*'))
             .then(|| "*: revised, since an input was stored or changed after that time".to_owned()),
         (!hidden.is_empty()).then(|| {

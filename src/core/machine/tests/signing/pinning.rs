@@ -197,7 +197,9 @@ fn cancelled_request_moves_nothing() {
         let proof = proof_by(world, request, &["root", "ben"]);
         world.sign("root", request).unwrap();
         assert_eq!(forge(world, WEST, Some(&proof)), Ok(()));
-        world.run_as_user("root", Command::CancelRules(CancelRules { rule })).unwrap();
+        world
+            .run_as_user("root", Command::CancelRules(CancelRules { rule, reason: None }))
+            .unwrap();
         world.advance(Millis::secs(5));
         assert_eq!(forge(world, WEST, Some(&proof)), Err(MoveError::Ended));
     }

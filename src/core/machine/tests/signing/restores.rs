@@ -146,7 +146,9 @@ fn signature_of_a_request_that_has_ended_cannot_be_completed_and_offered() {
     world.sign("ben", request).unwrap();
     let mut signed = world.machine.signed_statement(request).unwrap().clone();
     signed.signatures.insert("root".into(), world.signature("root", request));
-    world.run_as_user("ben", Command::CancelRules(CancelRules { rule: RuleId(2) })).unwrap();
+    world
+        .run_as_user("ben", Command::CancelRules(CancelRules { rule: RuleId(2), reason: None }))
+        .unwrap();
     let offer = Command::OfferRoster(OfferRoster { entries: vec![signed] });
     assert_refused(world.propose(Actor::Worker("w".to_owned()), offer).answer, "did not apply");
 }

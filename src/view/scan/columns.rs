@@ -1,8 +1,9 @@
-//! The factors that the table of `warm scan` can show, with their names on the command line.
+//! The factors that a scan can show, with their names on the command line.
 
-use crate::Failure;
+use super::ESTIMATED;
+use crate::failure::Failure;
+use crate::render::text::{format_age, format_amount, format_change, format_price};
 use cryptorun_archive::responses::FactorRow;
-use cryptorun_view::render::text::{format_age, format_amount, format_change, format_price};
 
 /// Precedes a depth that is a lower bound, because the book did not reach the edge of its band.
 pub const LOWER_BOUND: char = '≥';
@@ -16,7 +17,7 @@ pub struct Column {
     /// In a narrow terminal, the columns with the lowest priority are hidden first. With 0, a column is shown only on
     /// request.
     pub priority: u8,
-    pub text: fn(&FactorRow) -> Option<String>,
+    text: fn(&FactorRow) -> Option<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -69,6 +70,18 @@ pub static COLUMNS: [Column; 24] = [
 ];
 
 impl Column {
+    pub fn default_sort() -> &'static Self {
+        Self::of_field("return_24h").unwrap_or(&COLUMNS[0])
+    }
+
+    /// Formats a row's value. An estimate begins with `~`.
+    pub fn cell(&self, row: &FactorRow) -> Option<String> {
+        let mut doubts = row.doubts();
+        let is_estimated =
+            doubts.any(|(reason, of)| reason == ESTIMATED && of.contains(&self.field));
+        (self.text)(row).map(|text| if is_estimated { format!("~{text}") } else { text })
+    }
+
     /// Returns the column of a field. One side's depth is represented by the column of its band.
     pub fn of_field(field: &str) -> Option<&'static Self> {
         let field = field.trim_start_matches("bid_").trim_start_matches("ask_");
