@@ -10,6 +10,7 @@ import os
 import statistics
 import time
 import warnings
+from contextlib import suppress
 from datetime import datetime
 from itertools import islice, pairwise
 from pathlib import Path
@@ -19,7 +20,7 @@ import cryptorun
 
 from oracle.truth import DAY, HOUR, call
 from oracle.venue_lists import VenueLists
-from world import REGIONS, Demo, check, demo, wait_for
+from world import REGIONS, Demo, Failure, check, demo, wait_for
 
 VENUES = ["kraken-futures", "hyperliquid", "okx-swap"]
 EAST, WEST, _ = REGIONS
@@ -173,7 +174,9 @@ def funding_factors(tracks: list[list[tuple[int, Rate]]], ms: int) -> list[float
 
 
 def check_blocked_funding(world: World) -> None:
-    wait_for("healthy cluster", lambda: world.demo.attempt("status", "--check").returncode == 0, 180)
+    with suppress(Failure):
+        wait_for("health", lambda: world.demo.attempt("status", "--check").returncode == 0, 120)
+    world.demo.run("status", "--check")
     incidents = world.demo.run("audit", "list", "--search", "incident", "-o", "csv")
     holder = world.demo.scope(COLD)["holder"]
     for venue, status in zip(VENUES, [503, 451, 403], strict=True):

@@ -2,7 +2,6 @@
 
 import json
 import re
-import time
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -93,9 +92,8 @@ def lose_region(world: Demo) -> tuple[str, str]:
 def lose_region_with_failed_check(world: Demo) -> tuple[str, str]:
     """Returns the failover whose check fails, and the other one."""
     world.run("lab", "venue", "--pair-fault=redenominate", "--symbol=ETH/USD", "--at=coinbase", "--seconds=2")
-    is_failing = re.compile(r"anomaly.*fail", re.IGNORECASE).search
-    wait_for("failed check", lambda: is_failing(world.attempt("data", "checks").stdout), 300)
-    time.sleep(5)  # The other regions report it too.
+    is_failing = re.compile("FAIL +anomaly").findall
+    wait_for("failed check", lambda: len(is_failing(world.attempt("data", "checks").stdout)) == len(REGIONS), 300)
     return lose_region(world)
 
 
@@ -116,7 +114,6 @@ def check_left_out(world: Demo, browser: Browser, ana: Console, phone: Phone) ->
     phone.tap(f"Approve {clean}")
     phone.shows("h1", "Not finished")
     phone.shows("main", warning)
-    phone.inspect("phone-not-finished")
 
     ana.open("")
     ana.shows(".incident form", warning)
@@ -135,7 +132,7 @@ def check_left_out(world: Demo, browser: Browser, ana: Console, phone: Phone) ->
     ben.open("approvals")
     ben.press(f"Approve {failing}")
     ben.open("")
-    ben.shows(".incident", "You have approved")
+    ben.shows(f"#incident-{REGIONS[0]}", "You have approved")
     ben.shows(f"#review-{failing}", "Possible loss")
     world.run("replication", "approve", failing, "--break-glass", "--yes", "--reason=alone", by="ben", codes=(0, 6))
     ana.open(f"promotion?id={failing}")

@@ -20,7 +20,7 @@ DELISTED_AT = round(datetime(2025, 10, 28, tzinfo=UTC).timestamp())
 STAGES = [DELISTED_AT + hours * HOUR for hours in (-20, -2, 30)]
 # The first host is off between the stages, so it could fill a free place later than the replay does. These pairs'
 # turnovers are far enough apart for both to choose the same pair.
-ASSETS = ["BTC", "TRX", "ARB", "FIL", "COMP", "LENEX", "DOVEX", "VUZEX", "BAVIS", "SONON", "LOZIS"]
+ASSETS = ["BTC", "TRX", "ALGO", "FIL", "COMP", "LENEX", "DOVEX", "VUZEX", "BAVIS", "SONON", "LOZIS"]
 PATTERNS = [f"{it}*/USDT" for it in ASSETS]
 VENUE, RULE = "binance.com", [f"--symbols={','.join(PATTERNS)}", "--top=7"]
 WAIT_SECONDS_MAX = 400

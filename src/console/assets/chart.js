@@ -34,7 +34,7 @@ class Plot {
       // The logo needs a style that the page's policy forbids, so the page has the link instead.
       layout: { attributionLogo: false },
       localization: { locale: "en-GB", dateFormat: "yyyy-MM-dd" },
-      timeScale: { timeVisible: true, minBarSpacing: 0.01, lockVisibleTimeRangeOnResize: true },
+      timeScale: { timeVisible: true, rightOffsetPixels: 20, minBarSpacing: 0.01, lockVisibleTimeRangeOnResize: true },
       handleScroll: { vertTouchDrag: false },
     });
     const overlay = { lastValueVisible: false, priceLineVisible: false };
@@ -66,7 +66,9 @@ class Plot {
     }
     [this.source, this.version] = [source, version];
     if (!version) return;
-    const loaded = await fetch(source).then((it) => it.json()).catch(() => null);
+    const loaded = await fetch(source)
+      .then((it) => it.json())
+      .catch(() => null);
     if (source !== this.source || version !== this.version) return;
     if (!loaded) return void (this.version = "");
     [this.points, this.seconds] = [loaded.points, loaded.seconds];
@@ -95,7 +97,13 @@ class Plot {
       priceFormat: { type: "price", precision, minMove: 1 / 10 ** precision, base: 10 ** precision },
     });
     this.candles.setData(
-      this.points.map(({ time, open, high, low, close }) => ({ time, open: +open, high: +high, low: +low, close: +close })),
+      this.points.map(({ time, open, high, low, close }) => ({
+        time,
+        open: +open,
+        high: +high,
+        low: +low,
+        close: +close,
+      })),
     );
     const [grey, shade] = [colour("grey-3"), colour("warn-fill")];
     this.volumes.setData(this.points.map(({ time, volume }) => ({ time, value: +volume, color: grey })));
@@ -107,7 +115,13 @@ class Plot {
     this.shades.setData(times.map((time) => (doubted.has(time) ? { time, value: 1, color: shade } : { time })));
     const breaks = this.points.filter((it) => it.isBreak);
     this.markers.setMarkers(
-      breaks.map(({ time }) => ({ time, position: "aboveBar", shape: "arrowDown", color: colour("warn"), text: "break" })),
+      breaks.map(({ time }) => ({
+        time,
+        position: "aboveBar",
+        shape: "arrowDown",
+        color: colour("warn"),
+        text: "break",
+      })),
     );
     this.canvas.dataset.candles = String(this.points.length);
     this.describe(this.selectedTime);
@@ -122,8 +136,13 @@ class Plot {
     const it = time ? this.points.find((point) => point.time === time) : this.points.at(-1);
     const start = it?.time ?? time;
     const notes = it && [it.doubt, it.isBreak && "price break", !it.closed && "still open"].filter(Boolean);
-    const values = it ? [`O ${it.open} H ${it.high} L ${it.low} C ${it.close} V ${it.volume}`, ...(notes ?? [])] : ["no candle"];
-    const text = start ? [new Date(start * 1000).toISOString().slice(0, 16).replace("T", " "), ...values].join(" · ") : "";
+    const prices = it && [`O ${it.open}`, `H ${it.high}`, `L ${it.low}`, `C ${it.close}`, `V ${it.volume}`];
+    const values = prices
+      ? [prices.map((text) => text.replace(" ", "\u00a0")).join(" "), ...(notes ?? [])]
+      : ["no candle"];
+    const text = start
+      ? [new Date(start * 1000).toISOString().slice(0, 16).replace("T", " "), ...values].join(" · ")
+      : "";
     if (this.readout.textContent !== text) this.readout.textContent = text;
   }
 

@@ -135,7 +135,10 @@ document.addEventListener("input", ({ target }) => {
   }
   // A dry run describes only the move that it was made for.
   const isEdited = (/** @type {HTMLOptionElement} */ it) => it.defaultSelected && !it.selected;
-  root.classList.toggle("edited", [...(document.getElementById("plan-form")?.querySelectorAll("option") ?? [])].some(isEdited));
+  root.classList.toggle(
+    "edited",
+    [...(document.getElementById("plan-form")?.querySelectorAll("option") ?? [])].some(isEdited),
+  );
 });
 
 document.addEventListener("change", ({ target }) => {

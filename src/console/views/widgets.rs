@@ -128,7 +128,7 @@ pub fn field(
     html! {
         label.short.invalid[error.is_some()] id={ "field-" (name) } {
             span { (label) }
-            input name=(name) value=[page.get(name)] placeholder=(example) maxlength="40" aria-invalid=[error.as_ref().map(|_| "true")];
+            input name=(name) value=[page.get(name)] placeholder={ "e.g. " (example) } maxlength="40" aria-invalid=[error.as_ref().map(|_| "true")];
             @if let Some(error) = error { small role="alert" { (error) } }
         }
     }

@@ -24,6 +24,7 @@ const CURRENT: &str = "current";
 const ORDER_LABELS: [&str; 3] = ["highest", "lowest", "largest move"];
 /// These columns are shown only while they rank the pairs.
 const RARE_COLUMNS: [&str; 3] = ["spread_now", "depth_0_5", "depth_1"];
+const LAST_COLUMNS: [&str; 2] = ["atr", "vwap"];
 /// Each filter with its label, its option of `warm scan`, and an example.
 const FILTERS: [(Filter, &str, &str, &str); 4] = [
     (scan::MIN_TURNOVER, "Turnover ≥", "--min-turnover", "250k"),
@@ -95,7 +96,7 @@ impl<'a> ScanChoices<'a> {
         html! {
             form.controls #scan-form action="./market" autocomplete="off" {
                 (other_parameters(page, &own))
-                label.short { span { "Search" } input type="search" name="search" value=[page.get("search")] placeholder="BTC"; }
+                label.short { span { "Search" } input type="search" name="search" value=[page.get("search")]; }
                 @for (filter, label, _, example) in FILTERS {
                     @let error = page.get(filter.parameter).and_then(|it| (filter.parse)(it).err());
                     (field(page, label, filter.parameter, example, error.map(|it| format!("Not applied: {it}"))))
@@ -144,8 +145,9 @@ impl<'a> ScanChoices<'a> {
 
     fn table(&self, rows: &[&FactorRow], down: &[&str]) -> Markup {
         let is_sort = |it: &Column| it.name == self.sort.name;
-        let columns =
-            || COLUMNS.iter().filter(|it| is_sort(it) || !RARE_COLUMNS.contains(&it.name));
+        let mut columns: Vec<_> =
+            COLUMNS.iter().filter(|it| is_sort(it) || !RARE_COLUMNS.contains(&it.name)).collect();
+        columns.sort_by_key(|it| LAST_COLUMNS.contains(&it.name));
         let (direction, reversed) = match self.order {
             "desc" => ("descending", "asc"),
             "asc" => ("ascending", "desc"),
@@ -161,7 +163,7 @@ impl<'a> ScanChoices<'a> {
                 table.numbers #scan-table {
                     thead { tr {
                         th scope="col" { "Pair" span.ranked { (self.sort.name) } }
-                        @for it in columns() {
+                        @for it in &columns {
                             th scope="col" id={ "title-" (it.name) } aria-sort=[is_sort(it).then_some(direction)] { a href=(link(it)) { (it.name.replace('_', " ")) } }
                         }
                         th scope="col" { "input" }
@@ -175,7 +177,7 @@ impl<'a> ScanChoices<'a> {
                                 " " span.muted { (row.venue) }
                                 span.ranked aria-hidden="true" { (self.sort.cell(row).as_deref().unwrap_or(NONE)) }
                             }
-                            @for it in columns() { (factor(it, row)) }
+                            @for it in &columns { (factor(it, row)) }
                             td title=(row.reason) { @if is_down { "venue unreachable" } @else { (cell(&input_cell(row))) } }
                         }
                     } }
