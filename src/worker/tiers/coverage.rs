@@ -288,10 +288,12 @@ impl CoverageTracker {
         let (stored, none) = (scope.store.stored_ids().await?, IdSet::new());
         let (expired_before, current) =
             (scope.sink.view().proofs.expired_before(), scope.sources.current());
+        let residents = Arc::clone(&scope.sources.snapshot().residents);
         let coverage_of = |source: &Source| {
             let stored = stored.get(source).unwrap_or(&none);
             let expected = self.due_ids(id, source).and_then(|due| {
-                let first = self.ledger.first_in_tier(id, source, stored, due.first)?;
+                let is_private = residents.get(source).is_some_and(|it| it.scope.group != id.group);
+                let first = self.ledger.first_in_tier(id, source, stored, due.first, is_private)?;
                 let expired = self.ledger.last_expired_id(source, stored, expired_before);
                 // The event log has trades from after the end of a removed source, which the scope does not record.
                 let last =

@@ -339,16 +339,22 @@ impl Ledger {
 
     /// Returns the first trade id that a scope should have. That is the first live trade that the scope ever held,
     /// unless an event log holds an earlier trade; such an earlier trade counts only from the id `due_from` on.
-    /// Imported history before the first live trade may have gaps.
+    /// Imported history before the first live trade may have gaps. With `is_own_log_private`, this worker's log does not
+    /// count, because a holder in another region cannot get its trades.
     pub fn first_in_tier(
         &self,
         scope: &ScopeId,
         source: &Source,
         stored: &IdSet,
         due_from: TradeId,
+        is_own_log_private: bool,
     ) -> Option<TradeId> {
         let mut state = lock(&self.0);
-        let available = state.available(source).first().map(|first| first.max(due_from));
+        let available = match is_own_log_private {
+            true => state.first_in_other_logs(source),
+            false => state.available(source).first(),
+        };
+        let available = available.map(|first| first.max(due_from));
         let record = state.sources.get_mut(source)?;
         let live = IdSet::span(*record.times_us.first_key_value()?.0, TradeId::MAX);
         let known = record.tier_starts.get(scope).copied();
@@ -541,8 +547,11 @@ impl State {
 
     fn first_in_log(&self, source: &Source) -> Option<TradeId> {
         let own = self.sources.get(source).and_then(|it| it.received.first());
-        let others = self.peers.iter().filter_map(|peer| peer.available.get(source)?.first());
-        others.chain(own).min()
+        self.first_in_other_logs(source).into_iter().chain(own).min()
+    }
+
+    fn first_in_other_logs(&self, source: &Source) -> Option<TradeId> {
+        self.peers.iter().filter_map(|peer| peer.available.get(source)?.first()).min()
     }
 
     /// Returns the ids that this or another event log holds.
@@ -687,5 +696,18 @@ mod tests {
             (at(15).0, ledger.overdue_ids(&btc)),
             (10, IdSet::span(TradeId(10), TradeId(49)))
         );
+    }
+
+    #[test]
+    fn a_scope_need_not_have_the_earlier_trades_of_a_private_log() {
+        let (ledger, btc) = (Ledger::default(), source("BTC/USD"));
+        let trade = TestWorkersState::default().issue_trade(btc.clone(), Micros(1));
+        ledger.record_events(&[FeedEvent::Trade(Trade { id: TradeId(9), ..trade }, Via::Feed)]);
+        let stored = IdSet::span(TradeId(10), TradeId(50));
+        let first = |scope: &str, is_private| {
+            ledger.first_in_tier(&scope.parse().unwrap(), &btc, &stored, TradeId(9), is_private)
+        };
+        assert_eq!(first("warm/global", true), Some(TradeId(10)));
+        assert_eq!(first("warm/eu", false), Some(TradeId(9)));
     }
 }
