@@ -71,10 +71,10 @@ impl<'a> ScanChoices<'a> {
             self.filters().map(|(.., option, text)| format!(" {option} {}", shell_quote(text)));
         let all = if self.status == ANY_STATUS { " --all" } else { "" };
         let options = format!(
-            "--sort {} --order {}{}{all}",
-            self.sort.name,
+            " --order {}{}{all} {}",
             self.order,
-            String::from_iter(filters)
+            String::from_iter(filters),
+            copy.options()
         );
         html! {
             section.panel #scan {
@@ -84,7 +84,7 @@ impl<'a> ScanChoices<'a> {
                     let age = seconds(it.origin.staleness.to_duration() + factors.age());
                     self.results(it, &age, &down_venues(snapshot, &it.origin.region))
                 }))
-                (command(format_args!("cryptorun warm scan {options} {}", copy.options())))
+                (command(format_args!("cryptorun warm scan --sort {}{options}", self.sort.name)))
             }
         }
     }
