@@ -358,9 +358,10 @@ impl Ledger {
         let record = state.sources.get_mut(source)?;
         let live = IdSet::span(*record.times_us.first_key_value()?.0, TradeId::MAX);
         let known = record.tier_starts.get(scope).copied();
-        let first = [known, stored.within(&live).first(), available].into_iter().flatten().min()?;
-        record.tier_starts.insert(scope.clone(), first);
-        Some(first)
+        let held = known.into_iter().chain(stored.within(&live).first()).min();
+        // A log's earlier trade is not remembered: if that log loses it, the holder may never learn of it.
+        record.tier_starts.extend(held.map(|first| (scope.clone(), first)));
+        held.into_iter().chain(available).min()
     }
 
     /// Returns the highest live id that a tier has removed by expiring data older than `before`.
