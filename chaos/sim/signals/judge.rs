@@ -124,7 +124,8 @@ impl Judge {
     fn present_harms(&self) -> Vec<Harm> {
         let harm = |fault: Fault| match fault {
             Fault::WorkerFrozen(id) | Fault::ReadsFail(id) => Some(Harm::NoReads(id)),
-            Fault::DiskNearlyFull(id) => Some(Harm::DiskNearlyFull(id)),
+            // Only a running worker can report its disk.
+            Fault::DiskNearlyFull(id) => self.world.worker(id).map(|_| Harm::DiskNearlyFull(id)),
             _ => None,
         };
         let (faults, now) = (self.world.state().signal_faults.clone(), self.world.now());
