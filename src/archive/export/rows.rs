@@ -135,17 +135,26 @@ impl ExportRow for FactorRow {
 pub struct RateRow(pub FundingRow);
 pub struct OpenInterestRow(pub FundingRow);
 
+/// Puts the columns of a kind of funding row between those that both kinds have.
+macro_rules! funding_columns {
+    ($($own:expr),+ $(,)?) => {
+        &[
+            ("venue", |it| Text(&it.0.contract.venue)),
+            ("symbol", |it| Text(it.0.contract.symbol.as_str())),
+            ("time", |it| Time(it.0.at_us)),
+            ("known_at", |it| Time(it.0.known_us)),
+            ("interval_seconds", |it| Integer(Some(it.0.interval_seconds))),
+            $($own,)+
+            ("contract", |it| Text(&it.0.contract.name)),
+            ("pairs", |it| Text(&it.0.contract.pairs)),
+        ]
+    };
+}
+
 impl ExportRow for RateRow {
-    const COLUMNS: &'static [Column<Self>] = &[
-        ("venue", |it| Text(&it.0.contract.venue)),
-        ("symbol", |it| Text(it.0.contract.symbol.as_str())),
-        ("time", |it| Time(it.0.at_us)),
-        ("known_at", |it| Time(it.0.known_us)),
-        ("interval_seconds", |it| Integer(Some(it.0.interval_seconds))),
+    const COLUMNS: &'static [Column<Self>] = funding_columns![
         ("rate", |it| Float(it.0.rate)),
         ("rate_per_hour", |it| Float(it.0.rate_per_hour())),
-        ("contract", |it| Text(&it.0.contract.name)),
-        ("pairs", |it| Text(&it.0.contract.pairs)),
     ];
 
     fn example() -> Self {
@@ -158,17 +167,10 @@ impl ExportRow for RateRow {
 }
 
 impl ExportRow for OpenInterestRow {
-    const COLUMNS: &'static [Column<Self>] = &[
-        ("venue", |it| Text(&it.0.contract.venue)),
-        ("symbol", |it| Text(it.0.contract.symbol.as_str())),
-        ("time", |it| Time(it.0.at_us)),
-        ("known_at", |it| Time(it.0.known_us)),
-        ("interval_seconds", |it| Integer(Some(it.0.interval_seconds))),
+    const COLUMNS: &'static [Column<Self>] = funding_columns![
         ("predicted_rate", |it| Float(it.0.rate)),
         ("open_interest", |it| Float(it.0.open_interest)),
         ("price", |it| Float(it.0.price)),
-        ("contract", |it| Text(&it.0.contract.name)),
-        ("pairs", |it| Text(&it.0.contract.pairs)),
     ];
 
     fn example() -> Self {
