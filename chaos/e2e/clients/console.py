@@ -151,8 +151,9 @@ def incident(world: Demo, ana: Console, ben: Console, uses_keyboard: bool) -> No
     ben.open(f"promotion?id={promotion}")
     ben.press(f"Audit entries of {promotion}")
     names = ben.page.locator("#audit tr", has=ben.page.get_by_text("approve", exact=True)).locator("[data-label=Who]")
-    expect(names).to_have_text(["ben", "ana"])
-    check(f"two users fail over by {'keyboard' if uses_keyboard else 'mouse'}, and the audit names both", True)
+    expect(names).to_have_count(2)
+    means, found = "keyboard" if uses_keyboard else "mouse", names.all_inner_texts()
+    check(f"two users fail over by {means}, and the audit names both", found == ["ben", "ana"], found)
     world.run("lab", "thaw", region)
 
 

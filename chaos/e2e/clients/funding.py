@@ -222,4 +222,4 @@ def check_refused_region(world: World) -> None:
     check("Binance has trades", expected)
     for region in REGIONS:
         wait_for(f"Binance's {len(expected)} trades in {region}", lambda it=region: ids(it) == expected, 90)  # type: ignore[misc]
-    check("the refused regions get its trades from the other", True)
+        check(f"{region} has Binance's trades, also if Binance refuses it", ids(region) == expected)

@@ -160,7 +160,7 @@ def check_others_finish_one(world: Demo, ana: Console, phone: Phone) -> None:
     expect(field).to_be_focused()
     phone.open_link(link)
     expect(phone.page.locator("#approve")).to_have_text(f"Approve {second}")
-    check("the typed reason and the link outlast one of the failovers", True)
+    check("the typed reason and the link outlast one of the failovers", field.input_value() == "half a sent")
 
 
 def run(program: Path) -> None:

@@ -60,7 +60,7 @@ impl Default for MarketSource {
 pub struct ScopeCopy {
     pub region: RegionName,
     pub scope: ScopeId,
-    /// What the user asked for. It outlasts a change of the worker, so that the last values stay on the page.
+    /// The cache key: the requested scope and region. It omits the worker, so the last values outlast a failover.
     key: String,
     worker: Option<CliClient>,
 }

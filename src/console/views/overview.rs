@@ -24,26 +24,30 @@ pub fn render(
     connection: Connection,
     trends: &Trends,
 ) -> Markup {
-    let at = &snapshot.status.at;
+    let (at, readiness) = (&snapshot.status.at, readiness::findings(snapshot));
     let regions = html! {
         (topology::render(snapshot))
         p.muted.centred { "Leader " (or_none(at.leader.as_ref())) " · term " (at.term) " · " (at.voters_up) " of " (at.voters) " voters respond" }
     };
     html! {
-        @if connection == Connection::Confirmed { (attention_panel(snapshot, user, trends)) }
+        @if connection == Connection::Confirmed { (attention_panel(snapshot, user, &problems(snapshot, trends, &readiness))) }
         div.columns #health {
             (panel("regions", "Regions", regions))
             (panel("levels", "Service levels", service_levels(trends)))
         }
         (panel("scopes", "Who may write", html! { (scopes(snapshot)) (command("cryptorun status")) }))
-        (readiness::render(&readiness::findings(snapshot)))
+        (readiness::render(&readiness))
     }
 }
 
-fn attention_panel(snapshot: &NodeSnapshot, user: &OperatorId, trends: &Trends) -> Markup {
+fn attention_panel(
+    snapshot: &NodeSnapshot,
+    user: &OperatorId,
+    problems: &[(DisplaySeverity, Markup)],
+) -> Markup {
     let is_mine = |it: &&PromotionStatus| snapshot.me.waiting.contains(&it.promotion.id);
     let (mine, others): (Vec<_>, Vec<_>) = snapshot.promotions.iter().partition(is_mine);
-    let (problems, steps) = (problems(snapshot, trends), next_steps(snapshot));
+    let steps = next_steps(snapshot);
     let open = &snapshot.status.incidents;
     let worst = problems.iter().map(|(severity, _)| *severity).filter(|_| open.is_empty());
     let worst = worst.chain(open.iter().map(incidents::incident_severity)).max().unwrap_or(Good);
@@ -58,7 +62,7 @@ fn attention_panel(snapshot: &NodeSnapshot, user: &OperatorId, trends: &Trends) 
     };
     let findings = html! {
         ul.findings #findings {
-            @for (_, problem) in &problems { li { (problem) } }
+            @for (_, problem) in problems { li { (problem) } }
             @for PromotionStatus { promotion: it, .. } in &others {
                 li { (badge(Busy, promotion::short_state(it))) span { (promotion_link(it.id)) " " (describe_promotion(it)) } }
             }
@@ -87,7 +91,11 @@ fn attention_panel(snapshot: &NodeSnapshot, user: &OperatorId, trends: &Trends) 
     }
 }
 
-fn problems(snapshot: &NodeSnapshot, trends: &Trends) -> Vec<(DisplaySeverity, Markup)> {
+fn problems(
+    snapshot: &NodeSnapshot,
+    trends: &Trends,
+    readiness: &[readiness::Finding],
+) -> Vec<(DisplaySeverity, Markup)> {
     let finding = |severity, label: &str, text: String| {
         (severity, html! { (badge(severity, label)) span { (text) } })
     };
@@ -98,7 +106,7 @@ fn problems(snapshot: &NodeSnapshot, trends: &Trends) -> Vec<(DisplaySeverity, M
         let circumstances = status::describe_diagnosis_evidence(diagnosis, snapshot.status.at.wall);
         found.push(finding(severity, &title.text, circumstances));
     }
-    let unready = readiness::findings(snapshot).into_iter().filter(|it| it.0 >= Warn);
+    let unready = readiness.iter().filter(|it| it.0 >= Warn).cloned();
     found.extend(unready.map(|(severity, topic, text)| finding(severity, topic, text)));
     let past_target = status::missed_targets(&snapshot.status);
     if !past_target.is_empty() {

@@ -7,7 +7,7 @@ use cryptorun_view::render::table::{Cell, Tone};
 use maud::{Markup, html};
 
 /// A topic's state, the topic, and a line about it.
-type Finding = (DisplaySeverity, &'static str, String);
+pub type Finding = (DisplaySeverity, &'static str, String);
 
 pub fn findings(snapshot: &NodeSnapshot) -> Vec<Finding> {
     let status = &snapshot.status;

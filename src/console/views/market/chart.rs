@@ -35,7 +35,7 @@ pub struct ChartChoices<'a> {
     /// `None` if the chart follows the present.
     until: Option<WallTime>,
     is_cut: bool,
-    /// What is wrong with the start and with the end.
+    /// The error messages for the fields `since` and `until`.
     errors: [Option<String>; 2],
 }
 
