@@ -17,7 +17,7 @@ from world import check, wait_for
 
 DELISTED_AT = round(datetime(2025, 10, 28, tzinfo=UTC).timestamp())
 # The moments at which the first host runs. A suspended pair counts as delisted after a day.
-STAGES = [DELISTED_AT + hours * HOUR for hours in (-20, -2, 30)]
+STAGES = [DELISTED_AT + hours * HOUR for hours in (-20, -2, 3, 30)]
 # The first host is off between the stages, so it could fill a free place later than the replay does. These pairs'
 # turnovers are far enough apart for both to choose the same pair.
 ASSETS = ["BTC", "TRX", "ALGO", "FIL", "COMP", "LENEX", "DOVEX", "VUZEX", "BAVIS", "SONON", "LOZIS"]
@@ -52,7 +52,7 @@ def run(program: Path) -> None:
     warnings.simplefilter("ignore", cryptorun.DataWarning)
     with one_host(program) as host:
         recorded = record(host)
-    first, second, last = recorded.values()
+    first, second, _, last = recorded.values()
     listed, delisted = second - first, second - last
     check("the recorded universe has a listing and delistings", listed and delisted, (listed, delisted))
     with one_host(program) as host:

@@ -29,6 +29,11 @@ pub struct VenueSpec {
 }
 
 impl VenueSpec {
+    /// Returns how long after a pair's last trade its delisting can be told from a suspension.
+    pub fn delisting_delay(&self) -> Micros {
+        self.ticker_api.correct_statuses.map_or(Micros::ZERO, |_| Micros::days(1))
+    }
+
     /// Returns the one of [`Self::dollar_quotes`] in which most of the venue's `pairs` are quoted, if any is.
     pub fn dollar_quote<'a>(
         &self,

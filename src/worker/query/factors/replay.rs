@@ -1,9 +1,11 @@
 //! Reconstructs a universe for the time before it was recorded, by applying its rule to stored candles every hour.
 //!
 //! An evaluation uses only the candles that had closed by then. A pair is listed from its first trade on. No venue says
-//! when it delisted a pair, so a pair whose trades end for good leaves an hour after the last one.
+//! when it delisted a pair, so a pair whose trades end for good leaves an hour after the last one, or when the live rule
+//! would have learned of the delisting.
 
 use crate::ingest::ids::MinuteSet;
+use crate::ingest::model::VenueId;
 use crate::query::candles::{CandleReader, SourceView, selection_of};
 use crate::query::{CHUNK_ROWS, QueryError};
 use crate::tiers::universe::apply_rule;
@@ -50,6 +52,8 @@ struct Trading {
     hours: BTreeMap<Micros, Traded>,
     /// The end of the last candle with trades, if no trade followed for a day.
     ended_us: Option<Micros>,
+    /// How long after that end the pair still counts as listed.
+    delay_us: Micros,
 }
 
 #[derive(Clone, Copy)]
@@ -125,7 +129,10 @@ impl ReplayInput {
             .filter_map(|it| reader.first_time(*it, Interval::Day))
             .fold(until_us, Micros::min);
         let times = Interval::Day.floor(first_us)..Interval::Day.ceil(until_us);
-        let mut pairs: Vec<Trading> = sources.iter().map(|_| Trading::default()).collect();
+        let delay_us =
+            venue.parse().map_or(Micros::ZERO, |it: VenueId| it.spec().delisting_delay());
+        let mut pairs: Vec<_> =
+            sources.iter().map(|_| Trading { delay_us, ..Trading::default() }).collect();
         for days in windows(&times, Interval::Day, sources.len()) {
             read(reader, &sources, Interval::Day, days, |pair, at_us, it| {
                 _ = pairs[pair].days.insert(at_us, it)
@@ -200,7 +207,7 @@ impl Trading {
     }
 
     fn has_ended(&self, at_us: Micros) -> bool {
-        self.ended_us.is_some_and(|it| it < at_us)
+        self.ended_us.is_some_and(|it| it + self.delay_us < at_us)
     }
 
     /// Returns the turnover of the 24 hours before `at_us`, or `None` if the pair was not listed then. Where hourly
