@@ -80,6 +80,14 @@ pub(super) async fn candles(
     if !other_sources.is_empty() {
         return Err(unknown_symbol_error(&source.symbol, &other_sources));
     }
+    // Fewer candles than the limit would look like all that there are.
+    if previous.is_some() && q.limit > Some(ROWS_MAX) {
+        let text = format!(
+            "more than {ROWS_MAX} candles match, which is the highest limit of this route; \
+             read /v1/data/candles, or pass --interval 1m"
+        );
+        return Err(problem(400, "too_many_rows", text));
+    }
     let provenance = if is_local { api.local_provenance(handle) } else { api.provenance(handle) };
     let provenance = api.with_staleness_since(provenance, proven_to);
     if q.max_staleness_ms.is_some() && api.is_quarantined(handle, &api.region) {

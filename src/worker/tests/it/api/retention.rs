@@ -6,6 +6,7 @@ use cryptorun_archive::responses::{DataCandles, DataTrades};
 use cryptorun_core::model::checks::Check;
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::quality::Quality;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{Candles as WarmCandles, CoverageState, SourceCoverage};
 use cryptorun_worker::testkit::{REGIONS, START_MS, WEST, source, warm};
 
@@ -110,4 +111,26 @@ async fn warm_candles_expire_by_default_only_if_the_tables_have_them() {
             assert_eq!(oldest() > Micros(START_MS), is_due && is_archived, "{days} {is_archived}");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn too_high_a_limit_is_refused_only_if_it_would_drop_candles() {
+    let lab = TestWorkers::start_three_with_hourly_scrub([BTC; 3]);
+    let start_us = WallTime(START_MS).micros();
+    let trade = |back: u64| lab.state().issue_trade(source(BTC), start_us - back * Micros::MINUTE);
+    let trades: Vec<_> = (1..=10_001).rev().map(trade).collect();
+    for part in trades.chunks(500) {
+        REGIONS.iter().for_each(|region| lab.state().deliver(region, part));
+        lab.run(1, &[]).await;
+    }
+    lab.run(70, &[BTC]).await;
+
+    let path = |query: &str| format!("/v1/warm/candles?symbol={BTC}&until={START_MS}&{query}");
+    let full: WarmCandles = get(&lab, WEST, &path("limit=10000")).await;
+    let since = START_MS - 10_000 * MINUTE_MS;
+    let all: WarmCandles = get(&lab, WEST, &path(&format!("limit=20000&since={since}"))).await;
+    assert_eq!((full.rows.len(), all.rows.len()), (10_000, 10_000));
+    let (api, _folder) = api_of(lab.site(WEST).shared);
+    let (status, text) = get_text(&api, user("ana"), &path("limit=20000")).await;
+    assert!(status == 400 && text.contains("too_many_rows"), "{status} {text}");
 }
