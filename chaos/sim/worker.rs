@@ -54,7 +54,7 @@ control: ['node:7400']
 const SHORT_INTERVALS: &str = "
 seal_every: 1500ms
 scrub_every: 20s
-cold: {commit_every: 4s, look_every: 10s}
+cold: {commit_every: 4s, sync_every: 10s}
 hot: {compare_every: 45s}
 ";
 /// The size of a log segment. It is small, so that logs start new segments within a run.

@@ -255,7 +255,7 @@ impl TestWorkers {
         }
         let yaml = format!(
             "region: {region}\ndata: data\ntls: {{ cert: c, key: k, ca: a }}\ncontrol: ['127.0.0.1:1']\n\
-             seal_every: {seal_every}\ncold: {{ commit_every: 5s, look_every: 10s, csv: {writes_csv} }}\nscrub_every: {scrub_every}\n\
+             seal_every: {seal_every}\ncold: {{ commit_every: 5s, sync_every: 10s, csv: {writes_csv} }}\nscrub_every: {scrub_every}\n\
              scopes:\n  warm/global: {{ symbols: [{symbols}] }}\n  cold/global: {{ symbols: [{symbols}] }}\n{}",
             self.state().yaml
         );

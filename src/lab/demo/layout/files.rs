@@ -203,7 +203,7 @@ impl Lab {
                 format!("  cold/global: {{ {pairs}{quotes} }}\n"),
                 // Short intervals make compaction, checkpoints and cleanup happen within a minute instead of a day.
                 format!(
-                    "cold: {{ commit_every: {}ms, look_every: {every}ms, keep: {}ms }}\nscrub_every: {every}ms\n",
+                    "cold: {{ commit_every: {}ms, sync_every: {every}ms, keep: {}ms }}\nscrub_every: {every}ms\n",
                     every / 2,
                     every * 10,
                 ),
