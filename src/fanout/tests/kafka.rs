@@ -1,4 +1,7 @@
-//! Tests against librdkafka's mock cluster, which implements the Kafka protocol and keeps messages in memory.
+//! Tests against librdkafka's mock cluster, which implements the Kafka protocol and keeps messages in memory,
+//! and against the broker Tansu.
+
+mod server;
 
 use cryptorun_fanout::{BrokerMessage, BrokerTarget, KafkaSettings};
 use rdkafka::ClientConfig;
@@ -7,12 +10,12 @@ use rdkafka::message::{Headers, Message as _};
 use rdkafka::mocking::MockCluster;
 use rdkafka::producer::DefaultProducerContext;
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
-use std::path::PathBuf;
+use server::{HANG_TIMEOUT, Server, free_port};
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 const PARTITIONS: u64 = 3;
-/// This timeout only detects a hang.
-const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns trades spread over as many pairs as there are partitions.
 fn trades(ids: std::ops::Range<u64>) -> Vec<BrokerMessage> {
@@ -55,6 +58,22 @@ async fn sorted_ids(brokers: String) -> Vec<u64> {
     ids
 }
 
+async fn assert_once_and_in_order(brokers: String, count: u64) {
+    let all = tokio::task::spawn_blocking(move || stored(&brokers)).await.unwrap();
+    for pair in 0..PARTITIONS {
+        let key = format!("kraken.P{pair}-USD");
+        let own = all.iter().filter(|(of, _)| *of == key).map(|(_, id)| *id);
+        let sent = (0..count).filter(|id| id % PARTITIONS == pair);
+        assert_eq!(own.collect::<Vec<u64>>(), sent.collect::<Vec<u64>>(), "{key}");
+    }
+}
+
+fn start_tansu(port: u16, data: &Path) -> Server {
+    let (mut command, url) = (Command::new("tansu"), format!("tcp://127.0.0.1:{port}"));
+    command.args(["broker", "--listener-url", &url, "--advertised-listener-url", &url]);
+    Server::start(command.args(["--storage-engine", "sqlite://tansu.db"]).current_dir(data), port)
+}
+
 fn cluster(
     properties: Option<PathBuf>,
 ) -> (MockCluster<'static, DefaultProducerContext>, BrokerTarget) {
@@ -76,13 +95,31 @@ async fn messages_are_stored_once_and_in_order_across_a_restart() {
     broker.publish(&trades(2_000..2_500)).await.unwrap();
     broker.publish(&trades(2_500..4_000)).await.unwrap();
     broker.publish(&trades(4_000..5_000)).await.unwrap();
-    let all = tokio::task::spawn_blocking(move || stored(&brokers)).await.unwrap();
-    for pair in 0..PARTITIONS {
-        let key = format!("kraken.P{pair}-USD");
-        let own = all.iter().filter(|(of, _)| *of == key).map(|(_, id)| *id);
-        let sent = (0..5_000).filter(|id| id % PARTITIONS == pair);
-        assert_eq!(own.collect::<Vec<u64>>(), sent.collect::<Vec<u64>>(), "{key}");
-    }
+    assert_once_and_in_order(brokers, 5_000).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs tansu on the PATH"]
+async fn messages_are_stored_once_and_in_order_across_a_broker_crash() {
+    let (port, data) = (free_port(), tempfile::tempdir().unwrap());
+    let (brokers, url) = (format!("127.0.0.1:{port}"), format!("tcp://127.0.0.1:{port}"));
+    let server = start_tansu(port, data.path());
+    let create =
+        ["topic", "create", "trades", "--broker", &url, "--partitions", &PARTITIONS.to_string()];
+    assert!(Command::new("tansu").args(create).status().unwrap().success());
+    let settings =
+        KafkaSettings { brokers: vec![brokers.clone()], topic: "trades".into(), properties: None };
+    let target = BrokerTarget::Kafka(settings);
+    let broker = target.connect().await.unwrap();
+    broker.publish(&trades(0..3_000)).await.unwrap();
+
+    drop(server);
+    let during = trades(3_000..4_000);
+    let published = tokio::spawn(async move { broker.publish(&during).await });
+    let _server = start_tansu(port, data.path());
+    published.await.unwrap().unwrap();
+    target.connect().await.unwrap().publish(&trades(2_000..5_000)).await.unwrap();
+    assert_once_and_in_order(brokers, 5_000).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,36 +1,17 @@
 //! Tests against a real server. They need `nats-server` on the `PATH`.
 
+mod server;
+
 use async_nats::jetstream::{self, stream::Config};
 use cryptorun_fanout::{BrokerMessage, BrokerTarget, ClientCertificate, NatsLogin, NatsSettings};
-use std::net::{TcpListener, TcpStream};
+use server::{HANG_TIMEOUT, Server, free_port};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
 
-/// This timeout only detects a hang.
-const HANG_TIMEOUT: Duration = Duration::from_secs(60);
-
-struct Server(Child);
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        drop((self.0.kill(), self.0.wait()));
-    }
-}
-
-/// Starts a server and waits until it listens.
 fn start_server(port: u16, data: &Path, args: &[&str]) -> Server {
     let mut command = Command::new("nats-server");
     command.args(["--addr", "127.0.0.1", "--port", &port.to_string(), "--jetstream"]).args(args);
-    command.arg("--store_dir").arg(data).current_dir(data);
-    let server =
-        Server(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("nats-server"));
-    let started = Instant::now();
-    while TcpStream::connect(("127.0.0.1", port)).is_err() {
-        assert!(started.elapsed() < HANG_TIMEOUT, "nats-server does not listen");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    server
+    Server::start(command.arg("--store_dir").arg(data).current_dir(data), port)
 }
 
 fn settings(port: u16) -> NatsSettings {
@@ -50,10 +31,6 @@ async fn publish_one(settings: &NatsSettings) -> Result<(), String> {
     let broker =
         BrokerTarget::Nats(settings.clone()).connect().await.map_err(|it| it.to_string())?;
     broker.publish(&trades(0..1)).await.map_err(|it| it.to_string())
-}
-
-fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
 fn trades(ids: std::ops::Range<u64>) -> Vec<BrokerMessage> {
