@@ -9,19 +9,19 @@ import sys
 import market
 from run import ASIA, WEST, Scenario, check, in_namespaces
 
-REPLACE, REGION = "runbooks/replace-node.md", "us-west-2"
+REPLACE, RENUMBER, REGION = "runbooks/replace-node.md", "Give the node a new number", "us-west-2"
 
 
 class Keys(Scenario):
     def replace_host(self) -> None:
         on_host = self.machines.check
         on_host(WEST, "pids=$(cat /run/cryptorun-*.pid); kill -9 $pids; rm /run/cryptorun-*.pid; sleep 1")
-        on_host(WEST, f"rm -r /etc/cryptorun /var/lib/cryptorun/* {REGION}")
+        on_host(WEST, "rm -r /etc/cryptorun /var/lib/cryptorun/*")
         self.operator.edit(f"{REGION}: {WEST}", f"{REGION}: {{ address: {WEST}, node_id: 4 }}")
         self.desk("cryptorun deploy render --prune")
-        self.desk(f"scp -r deploy/hosts/{REGION} {WEST}: && ssh {WEST} sudo {REGION}/install")
+        self.desk(f"cryptorun deploy apply --host {REGION}")
         self.operator.follow("runbooks/add-worker.md", "Admit the worker", WORKER=f"{REGION}/w-{REGION}")
-        self.operator.follow(REPLACE, "Replace the member", OLD="2", NEW="4", RAFT=f"{WEST}:7401", API=f"{WEST}:7400")
+        self.operator.follow(REPLACE, RENUMBER, OLD="2", NEW="4", RAFT=f"{WEST}:7401", API=f"{WEST}:7400")
         self.desk("until cryptorun cluster nodes --check && cryptorun replication status --check; do sleep 2; done")
         print("pass  the new host is a member, and its worker has its copies", flush=True)
 

@@ -77,8 +77,7 @@ class Scenario:
         steps = ["1. Describe the deployment", "2. Render the bundles", "3. Install each host", "4. Start the cluster"]
         steps.append("5. Invite the other users")
         typed = [command.text for step in steps for command in commands(page, step)]
-        per_host = [sum(host in text for text in typed) for host in HOSTS.values()]
-        check("five commands for ana, one for ben, two per host", len(typed) == 12 and per_host == [2, 2, 2], typed)
+        check("six commands for ana, and one for ben", len(typed) == 7, typed)
 
         self.operator.follow(page, steps[0])
         written = re.findall(r"```yaml\n(.*?)```", section(page, steps[0]), re.DOTALL)[0]

@@ -7,6 +7,7 @@ use crate::deploy::file::Deployment;
 use clap::Args;
 use cryptorun_cli::Exit;
 use cryptorun_core::types::time::WallTime;
+use cryptorun_core::wire::ClusterStatus;
 use cryptorun_view::args::shell_quote;
 use cryptorun_view::failure::Failure;
 use cryptorun_worker::app::backup::CLUSTER_STATE;
@@ -89,6 +90,13 @@ impl Apply {
     fn request_configuration(&self, out: &Path) -> Result<Exit, DeployError> {
         let (program, file) =
             (cryptorun_platform::processes::own_program(), out.join("cluster.yaml"));
+        if is_uninitialized(&program) {
+            let file = shell_quote(file.display());
+            say!(
+                "the hosts are installed; for a new cluster, run: cryptorun cluster init --config {file} --wait"
+            );
+            return Ok(Exit::Done);
+        }
         let reason = self.reason.as_deref().unwrap_or("deploy apply");
         let mut apply = Command::new(&program);
         apply.args(["config", "apply", "--execute", "--reason", reason]).arg(&file);
@@ -98,12 +106,19 @@ impl Apply {
             _ => {
                 let file = shell_quote(file.display());
                 say!(
-                    "the hosts are installed; for a new cluster, run: cryptorun cluster init --config {file} --wait"
+                    "the hosts are installed; to request the configuration again, run: cryptorun config apply {file} --execute"
                 );
                 Ok(Exit::CheckFailed)
             }
         }
     }
+}
+
+/// Returns whether the nodes respond, and belong to no cluster yet.
+fn is_uninitialized(program: &Path) -> bool {
+    let output = Command::new(program).args(["cluster", "status", "-o", "json"]).output();
+    let status = output.ok().and_then(|it| serde_json::from_slice(&it.stdout).ok());
+    status.is_some_and(|it: ClusterStatus| it.id.is_none())
 }
 
 fn run(command: &mut Command, host: &HostEntry) -> Result<(), DeployError> {
