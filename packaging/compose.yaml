@@ -2,7 +2,7 @@
 name: cryptorun
 services:
   cryptorun:
-    image: ${CRYPTORUN_IMAGE:-localhost/cryptorun:0.5.0}
+    image: ${CRYPTORUN_IMAGE:-localhost/cryptorun:0.6.0}
     command: start ${CRYPTORUN_OPTIONS:-}
     # The APIs and the console listen on 127.0.0.1, where a published port would not reach them.
     network_mode: host

@@ -25,7 +25,7 @@ spec:
         # As a sidecar, the agent starts before the program and stops after it.
         - name: lease
           restartPolicy: Always
-          image: localhost/cryptorun:0.5.0
+          image: localhost/cryptorun:0.6.0
           args: [lease, agent, app/signals, --probe-port, "7421"]
           env:
             - { name: CRYPTORUN_CONTEXT, value: /run/cryptorun }

@@ -1,4 +1,4 @@
-//! The messages between nodes. They are encoded as commands are in the log: as MessagePack with named fields.
+//! The messages between nodes. They are encoded as commands are in the log: as CBOR with named fields.
 
 use crate::history::OwnReport;
 use crate::log::{Committed, ProposeError};

@@ -1,8 +1,10 @@
 //! The binary encodings of values.
 //!
-//! Records and commands are stored as MessagePack with named fields and variants, so that a type can gain a field.
+//! Records and commands are stored as CBOR with named fields and variants, so that a type can gain a field.
 //! Hashes, keys, audit entries and the changes of a report use bincode, which is shorter and has fixed positions.
 
+use cbor4ii::core::dec::Read;
+use cbor4ii::core::utils::SliceReader;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -11,8 +13,6 @@ use bincode::config::{Configuration, Fixint, Limit, LittleEndian, NoLimit};
 /// The maximum number of bytes that the decoder may allocate for one value.
 pub const VALUE_MAX: usize = 15 << 20;
 
-/// Facts contain other facts, so the input decides how deep a decoder recurses.
-const DEPTH_MAX: usize = 64;
 const CONFIG: Configuration<LittleEndian, Fixint, NoLimit> =
     bincode::config::standard().with_little_endian().with_fixed_int_encoding();
 const DECODE_CONFIG: Configuration<LittleEndian, Fixint, Limit<VALUE_MAX>> =
@@ -56,17 +56,16 @@ pub fn put_named<T: Serialize + ?Sized>(
     out: &mut Vec<u8>,
     value: &T,
 ) -> Result<(), ValueCodecError> {
-    rmp_serde::encode::write_named(out, value)
+    cbor4ii::serde::to_writer(out, &value)
         .map_err(|error| ValueCodecError::Encode { why: error.to_string() })
 }
 
-/// Decodes the result of [`put_named`].
+/// Decodes the result of [`put_named`]. Facts contain other facts, so the reader limits the depth of recursion.
 pub fn get_named<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ValueCodecError> {
-    let mut from = rmp_serde::Deserializer::new(bytes);
-    from.set_max_depth(DEPTH_MAX);
+    let mut from = cbor4ii::serde::Deserializer::new(SliceReader::new(bytes));
     let value = T::deserialize(&mut from)
         .map_err(|error| ValueCodecError::Body { why: error.to_string() })?;
-    match from.into_inner().len() {
+    match from.into_inner().fill(bytes.len()).map_or(0, |rest| rest.as_ref().len()) {
         0 => Ok(value),
         bytes => Err(ValueCodecError::Trailing { bytes }),
     }
