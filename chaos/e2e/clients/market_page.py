@@ -136,8 +136,13 @@ def check_chart(tab: Market) -> None:
     since, until = (f"{now - timedelta(hours=it):%Y-%m-%dT%H:%M:%SZ}" for it in (5, 3))
     tab.choose("1m", "#chart")
     tab.shows("#chart-title", "· 1m")
-    tab.enter("From", since)
-    tab.page.locator("#chart").get_by_label("To").fill(until)
+    tab.page.get_by_label("From").fill(since)
+    # One script, so that the text is typed before the response to the form can arrive.
+    script = "(it, text) => { it.form.requestSubmit(); it.focus(); document.execCommand('insertText', 0, text) }"
+    end = tab.page.locator("#chart").get_by_label("To")
+    end.evaluate(script, until)
+    tab.shows("#chart", f"--since {since}")
+    check("text that is typed while a choice loads is kept", end.input_value() == until)
     tab.page.keyboard.press("Enter")
     tab.agrees_with_candles("two past hours", f"symbols=SOL/USD&interval=1m&since={since}&until={until}")
     tab.page.reload()

@@ -12,10 +12,10 @@ let address = "";
 let updatedAt = Date.now();
 let connectedAt = 0;
 /**
- * Until a new address has been shown, the element whose typing caused it, or `null` if none did.
+ * Until a new address has been shown, the control in which the user typed last, or `null` if there is none.
  * @type {Element | null | undefined}
  */
-let navigationCause;
+let lastEdited;
 
 function showStaleness() {
   const isOld = Date.now() - updatedAt > SILENCE_MAX_MS;
@@ -58,11 +58,11 @@ function adoptAddress() {
 /** @param {MessageEvent<string>} event */
 function show(event) {
   const next = new DOMParser().parseFromString(event.data, "text/html");
-  const isNewAddress = navigationCause !== undefined;
+  const isNewAddress = lastEdited !== undefined;
   document.title = next.title;
   patch(document.body, next.body, isNewAddress);
-  if (isNewAddress) resetControls(navigationCause ?? null);
-  navigationCause = undefined;
+  if (isNewAddress) resetControls(lastEdited ?? null);
+  lastEdited = undefined;
   adoptAddress();
   received();
   document.dispatchEvent(new Event("patched"));
@@ -80,10 +80,10 @@ function connect() {
 
 /**
  * Shows the browser's present address.
- * @param {Element | null} cause
+ * @param {Element | null} edited
  */
-function followLocation(cause) {
-  [address, navigationCause] = [`./${location.pathname.split("/").pop()}${location.search}`, cause];
+function followLocation(edited) {
+  [address, lastEdited] = [`./${location.pathname.split("/").pop()}${location.search}`, edited];
   connect();
 }
 
@@ -105,9 +105,7 @@ function apply(form, replaces) {
   }
   if (url.search === before) return;
   history[replaces ? "replaceState" : "pushState"](null, "", url);
-  // After Tab, the focus reaches the next field only when the event is over.
   followLocation(document.activeElement);
-  setTimeout(() => (navigationCause &&= document.activeElement));
 }
 
 /** @param {EventTarget | null} target */
@@ -129,6 +127,7 @@ document.addEventListener("click", (event) => {
 });
 
 document.addEventListener("input", ({ target }) => {
+  if (lastEdited !== undefined && target instanceof Element) lastEdited = target;
   const form = formInPlace(target);
   if (form && target instanceof HTMLInputElement && target.type === "search") {
     apply(form, new URLSearchParams(location.search).has(target.name));
