@@ -29,6 +29,12 @@ PAGES = {
     "audit": (VIEWS["audit"], "#audit"),
     "audit, searching every entry": ("audit?search=switchover", "#audit"),
 }
+# Notes the first frame in which the scripts have run and an element is there. Playwright's own waits add up to 0.3 s.
+STOPWATCH = """window.shownAt = {};
+addEventListener("DOMContentLoaded", function watch() {
+  for (const it of SELECTORS) if (document.querySelector(it)) shownAt[it] ??= performance.now();
+  requestAnimationFrame(watch);
+});"""
 
 
 def pause_often(world: Demo, count: int) -> None:
@@ -50,8 +56,7 @@ def load(console: Console, path: str, selector: str) -> tuple[float, float]:
     """Returns the seconds until the page is usable, and until nothing is loading any more."""
     begun = time.perf_counter()
     console.page.goto(console.address + path)
-    console.page.wait_for_selector(selector)
-    usable = time.perf_counter() - begun
+    usable = console.page.wait_for_function("it => shownAt[it]", arg=selector).json_value() / 1000
     while console.page.locator("[aria-busy]").count():
         time.sleep(0.02)
     return usable, time.perf_counter() - begun
@@ -69,12 +74,14 @@ def minute_delays(world: Demo, console: Console) -> Iterator[float]:
         yield time.perf_counter() - begun
 
 
-def run(program: Path, symbols: int) -> None:
-    with demo(program, "--rtt=1/1/1", f"--pairs={symbols}") as world, chromium() as browser:
+def run(program: Path, sources: int) -> None:
+    # Each of the four venues trades four fifths of the pairs.
+    with demo(program, "--rtt=1/1/1", f"--pairs={sources * 8 // 25}") as world, chromium() as browser:
         world.switchover("us-west-2", "warm/global")
         with ThreadPoolExecutor(CLIENTS) as pool:
             list(pool.map(partial(pause_often, world), [AUDIT_ENTRIES // CLIENTS] * CLIENTS))
         console = Console(world, browser, "ana")
+        console.page.add_init_script(STOPWATCH.replace("SELECTORS", json.dumps([it for _, it in PAGES.values()])))
         print("| view | first time | all parts | again, median |\n| --- | --- | --- | --- |")
         for name, (path, selector) in PAGES.items():
             (first, whole), *again = [load(console, path, selector) for _ in range(1 + ROUNDS)]
