@@ -33,9 +33,11 @@ Entry = dict[str, Any]
 
 def main(released: str, new: str, seed: str = "1") -> None:
     with tempfile.TemporaryDirectory() as folder:
-        killed_folders(Path(released), Path(new).resolve(), random.Random(seed))
+        # The demo's commands find the program by its usual name.
+        installed = Path(shutil.copy(released, Path(folder, "cryptorun")))
+        killed_folders(installed, Path(new).resolve(), random.Random(seed))
         for order in (REGIONS, REGIONS[::-1]):
-            leased_program(Path(folder, "cryptorun"), Path(released), Path(new), order)
+            leased_program(installed, Path(released), Path(new), order)
 
 
 def killed_folders(released: Path, new: Path, chance: random.Random) -> None:

@@ -207,6 +207,9 @@ def check_stopped_worker(tab: Market) -> None:
 
 
 def check_venue_faults(tab: Market) -> None:
+    # A worker that has just restarted would not see the halt.
+    live = f"trades?venues=kraken&symbols=ETH/USD&since={round(tab.host.now() * 1000)}"
+    wait_for("live trade", lambda: tab.api(live)["rows"], 60)
     tab.fault("delist", symbols=["XLM/USD"])
     tab.fault("pair", venue="kraken", symbol="ETH/USD", kind="redenominate", ms=2_000)
     tab.open("market?search=xlm")

@@ -214,6 +214,7 @@ class Scenario:
         old = f"{ADDRESSES[EUROPE]}/16 dev eth0"
         self.machines.check(EUROPE, "echo 1 > /proc/sys/net/ipv4/conf/eth0/promote_secondaries")
         self.machines.check(EUROPE, f"ip address add {EUROPE_MOVED}/16 dev eth0")
+        (self.machines.folder / EUROPE_MOVED).symlink_to(EUROPE)
         self.operator.edit(EUROPE, EUROPE_MOVED)
         self.operator.follow(REPLACE, "Change an address")
         self.machines.check(EUROPE, f"ip address delete {old}")

@@ -58,6 +58,6 @@ pub async fn send(api: &WorkerApi, who: SpiffeId, method: Method, path: &str) ->
 pub async fn get_text(api: &WorkerApi, who: SpiffeId, path: &str) -> (u16, String) {
     let response = send(api, who, Method::GET, path).await;
     let status = response.status().as_u16();
-    let body = axum::body::to_bytes(response.into_body(), 1 << 20).await.unwrap();
+    let body = axum::body::to_bytes(response.into_body(), 16 << 20).await.unwrap();
     (status, String::from_utf8_lossy(&body).into_owned())
 }
