@@ -30,6 +30,10 @@ VENUE_SETTINGS = f"""worker:
     binance: {{ enabled: false }}
     coinbase: {{ enabled: false }}
     okx: {{ enabled: false }}
+    okx-swap: {{ enabled: false }}
+    hyperliquid: {{ enabled: false }}
+    # Nothing listens here, which must fail no check.
+    kraken-futures: {{ rest: "http://127.0.0.1:9" }}
 """
 CANDLES = "warm get --symbol BTC/USD --interval 1m --since 1h"
 HISTORY = "warm get --symbol ETH/USD --interval 1h --since 6d"

@@ -13,7 +13,7 @@ pub struct Status {
     /// Query only the first endpoint, which needs no quorum
     #[arg(long)]
     local: bool,
-    /// Exit 1 if a voter is missing or does not keep up, or there is no leader
+    /// Exit 1 if a member is missing, does not keep up or does not vote yet, or there is no leader
     #[arg(long)]
     check: bool,
 }
@@ -26,7 +26,9 @@ pub async fn run(args: Status, context: &mut Context) -> CommandResult {
     let status: ClusterStatus =
         context.client.get(&format!("/v1/cluster?consistency={consistency}")).await?;
     context.show(&status, |status, screen| table(status, &screen.terminal))?;
-    let is_healthy = status.at.leader.is_some() && status.at.voters_up == status.at.voters;
+    let is_healthy = status.at.leader.is_some()
+        && status.at.voters_up == status.at.voters
+        && status.members.iter().all(|it| it.voter);
     Ok(if args.check && !is_healthy { Exit::CheckFailed } else { Exit::Done })
 }
 

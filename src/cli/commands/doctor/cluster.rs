@@ -3,6 +3,7 @@
 use super::{Finding, FindingBuilder};
 use crate::commands::cluster::{certs, nodes};
 use crate::{Context, Failure};
+use cryptorun_core::model::config::market::VENUES;
 use cryptorun_core::wire::{
     HotFeed, HotFeedState, NodeSeen, NodeStatus, RegionStatus, SessionStatus, Status, WhoAmI,
 };
@@ -136,6 +137,9 @@ fn check_feed(feed: &HotFeed) -> Vec<Finding> {
     let why = feed.why.as_deref().unwrap_or("disabled there, or still connecting");
     let state = match feed.state {
         HotFeedState::Live => probe.ok(format!("live, {} pairs", feed.pairs)),
+        // The scan works without a funding venue, and some refuse whole regions.
+        HotFeedState::Down if !VENUES.contains(&feed.venue.as_str()) => probe
+            .warn(why, "allow outbound HTTPS from that host, or set the venue's `enabled: false`"),
         HotFeedState::Down => probe
             .fail(why, "allow outbound HTTPS from that host, or set HTTPS_PROXY for its worker"),
         HotFeedState::Maintenance | HotFeedState::NotConnected => {
