@@ -5,7 +5,7 @@ import re
 import signal
 import time
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -207,9 +207,15 @@ def check_stopped_worker(tab: Market) -> None:
 
 
 def check_venue_faults(tab: Market) -> None:
-    # A worker that has just restarted would not see the halt.
-    live = f"trades?venues=kraken&symbols=ETH/USD&since={round(tab.host.now() * 1000)}"
-    wait_for("live trade", lambda: tab.api(live)["rows"], 60)
+    since = round(tab.host.now() * 1000)
+
+    def has_live_trade() -> bool:
+        with suppress(ConnectionError):
+            return bool(tab.api(f"trades?venues=kraken&symbols=ETH/USD&since={since}").get("rows"))
+        return False
+
+    # A worker that is still restarting would not see the halt.
+    wait_for("live trade", has_live_trade, 60)
     tab.fault("delist", symbols=["XLM/USD"])
     tab.fault("pair", venue="kraken", symbol="ETH/USD", kind="redenominate", ms=2_000)
     tab.open("market?search=xlm")

@@ -179,7 +179,8 @@ async fn change_options(laptop: &Laptop, started: Started, port: u16, pairs: usi
     laptop.run("context use ana@simulated", 0).await?;
     let followed = wait_for("the smaller universe", RECOVERY_TIMEOUT, async || {
         let feeds = laptop.json::<Vec<HotFeed>>("hot feeds").await?;
-        let count: usize = feeds.iter().map(|feed| feed.pairs as usize).sum();
+        let count: usize =
+            feeds.iter().filter(|it| it.venue == "kraken").map(|it| it.pairs as usize).sum();
         ensure(count == pairs, format!("{count} pairs")).map(|()| format!("{count} pairs"))
     });
     check_ok("a new --top and --port take effect", followed.await);
@@ -202,7 +203,13 @@ async fn wait_for_factors(laptop: &Laptop, pairs: usize, within: Millis) -> Resu
         for row in &rows {
             let values = serde_json::to_value(row)?;
             let missing = values.as_object().into_iter().flatten().filter(|(_, it)| it.is_null());
-            let missing: Vec<&str> = missing.map(|(name, _)| name.as_str()).collect();
+            // Only past rows have `known_at`, and not every pair has a perpetual contract.
+            let is_funding =
+                |name: &str| name.starts_with("funding") || name.starts_with("open_interest");
+            let is_due =
+                |name: &&str| *name != "known_at" && (row.funding_venues > 0 || !is_funding(name));
+            let missing: Vec<&str> =
+                missing.map(|(name, _)| name.as_str()).filter(is_due).collect();
             ensure(missing.is_empty(), format!("{} lacks {}", row.symbol, missing.join(", ")))?;
         }
         Ok(rows)
