@@ -17,7 +17,9 @@ pub use confirmation::{ConfirmationResult, ConfirmationTiming, LIST_LAG_US, REFR
 pub use subscription::{SubscriptionFailure, SubscriptionRequest};
 pub(crate) use tally::{Reading, Tally, TickerTimes};
 
-use crate::feed::{Fact, FeedEvent, SetAside, SetAsideCause, SymbolReport, SymbolState, Via};
+use crate::feed::{
+    Fact, FeedEvent, Latest, SetAside, SetAsideCause, SymbolReport, SymbolState, Via,
+};
 use crate::intake::{Actions, IntakeAction};
 use crate::model::{Instrument, PairStatus, Source, Symbol, Trade};
 use crate::sequence::{ResumePoint, SequenceVerdict, SeriesAssignment, TradeSequence};
@@ -61,6 +63,8 @@ pub struct Stream {
     last_streamed_id: Option<TradeId>,
     /// The id of the pair's last trade before the venue most recently halted trading in the pair.
     last_id_before_halt: Option<TradeId>,
+    /// A halt that has been seen and not yet emitted.
+    unreported_halt: Option<Latest>,
     suspected_renumbering: Option<Renumbering>,
     gaps: Vec<OpenGap>,
     book: VerifiedBook,
@@ -109,6 +113,7 @@ impl Stream {
             tally: Tally::default(),
             last_streamed_id: None,
             last_id_before_halt: None,
+            unreported_halt: None,
             suspected_renumbering: None,
             gaps: missing.iter().map(|it| OpenGap::new(it.ids, it.since_us, None)).collect(),
             book,
@@ -149,6 +154,12 @@ impl Stream {
             // trades arrived.
             self.is_latest_trade_known = false;
             self.confirmation.on_subscribed(now);
+            // The halt may end before that response, and a price break needs to know of it. So it is reported with the
+            // time that is already proven.
+            self.unreported_halt = self.sequence.last().map(|last| {
+                let to_us = self.confirmed_to_us.max(last.at_us);
+                Latest { last_id: Some(last.id), to_us, is_halted: true }
+            });
         } else if self.is_traded() && scales != self.price_and_qty_scales() {
             tracing::info!(source = %self.source, "tick size changed; reloading the book");
             self.book.discard(now);
@@ -335,6 +346,9 @@ impl Stream {
     ) {
         if self.trade_subscription.is_none() || !self.is_listing_known() {
             return;
+        }
+        if let Some(halt) = self.unreported_halt.take() {
+            self.emit_evidence(Fact::Latest(halt), out);
         }
         if self.is_traded() {
             if self.is_latest_trade_known {

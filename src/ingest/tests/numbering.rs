@@ -4,7 +4,7 @@ use crate::feed::{Fact, FeedEvent, Latest, Via};
 use crate::history::ListedTrades;
 use crate::ids::IdSet;
 use crate::intake::{Fetch, FetchKind, IntakeAction};
-use crate::model::{IdRange, Trade, VenueId};
+use crate::model::{IdRange, Instrument, PairStatus, Trade, VenueId};
 use crate::region_updates::{RegionUpdate, Update};
 use crate::sequence::TradeIdAndTime;
 use crate::series::SERIES_SPAN;
@@ -346,4 +346,22 @@ fn new_worker_adopts_the_id_series_of_another_region() {
     stream.on_trade(now, trade(700), &mut out);
     let stored = Trade { id: TradeId(SERIES_SPAN + 700), ..trade(700) };
     assert_eq!(out, [IntakeAction::Emit(FeedEvent::Trade(stored, Via::Feed))]);
+}
+
+#[test]
+fn halt_is_reported_even_if_it_ends_before_any_response() {
+    let mut market = Market::open(VenueId::Kraken);
+    let last = market.trades.last().unwrap().clone();
+    for status in [PairStatus::Suspended, PairStatus::Trading] {
+        let listed = Instrument { status, ..instrument("BTC/USD", 1) };
+        market.stream.update_listing(market.now, Some(listed));
+    }
+    market.run(10, 1);
+    let halts = market.events.iter().filter_map(|event| match event {
+        FeedEvent::Evidence { fact: Fact::Latest(it), .. } if it.is_halted => {
+            Some((it.last_id, it.to_us))
+        }
+        _ => None,
+    });
+    assert_eq!(halts.collect::<Vec<_>>(), [(Some(last.id), last.at_us)]);
 }
