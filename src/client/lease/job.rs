@@ -107,9 +107,12 @@ impl Candidate {
         );
         let last = epochs.next()?;
         // If this process has been granted the lease, also compare the two grants' `LogTime`, which stays correct even
-        // if the wall clocks are wrong.
+        // if the wall clocks are wrong. A restore sets that clock back to the backup's.
         let is_recent = state.cluster_time().since(last.at.wall) <= period
-            || own.is_some_and(|own| own.at.log.since(last.at.log) <= period);
+            || own.is_some_and(|own| {
+                own.token.incarnation == last.token.incarnation
+                    && own.at.log.since(last.at.log) <= period
+            });
         is_recent.then(|| last.region.clone())
     }
 }
