@@ -17,6 +17,8 @@ pub struct VenueSpec {
     pub book_depths: &'static [u16],
     /// By how much a trade's timestamp may differ between the WebSocket stream and REST.
     pub time_tolerance_us: Micros,
+    /// How long after a pair's last trade its delisting can be told from a suspension.
+    pub delisting_delay_us: Micros,
     /// Of two venues whose prices are equally good, the one with the lower number is preferred.
     pub priority: u8,
     /// The advice for a user who asks for earlier trades than REST lists, if the venue has another source of them.
@@ -29,11 +31,6 @@ pub struct VenueSpec {
 }
 
 impl VenueSpec {
-    /// Returns how long after a pair's last trade its delisting can be told from a suspension.
-    pub fn delisting_delay(&self) -> Micros {
-        self.ticker_api.correct_statuses.map_or(Micros::ZERO, |_| Micros::days(1))
-    }
-
     /// Returns the one of [`Self::dollar_quotes`] in which most of the venue's `pairs` are quoted, if any is.
     pub fn dollar_quote<'a>(
         &self,

@@ -27,6 +27,7 @@ pub(crate) const US: VenueSpec = VenueSpec {
     dollar_quotes: &["USD"],
     book_depths: &[100, 500, 1_000, 5_000],
     time_tolerance_us: Micros::ZERO,
+    delisting_delay_us: Micros::days(1),
     priority: 2,
     earlier_trades_advice: None,
     candle_offer: CandleOffer {

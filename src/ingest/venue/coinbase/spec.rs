@@ -16,6 +16,7 @@ pub(crate) static SPEC: VenueSpec = VenueSpec {
     dollar_quotes: &["USD"],
     book_depths: &[],
     time_tolerance_us: Micros::ZERO,
+    delisting_delay_us: Micros::ZERO,
     priority: 3,
     earlier_trades_advice: None,
     candle_offer: CandleOffer {

@@ -17,6 +17,7 @@ pub(crate) static SPEC: VenueSpec = VenueSpec {
     book_depths: &[10, 25, 100, 500, 1_000],
     // Kraken keeps nanoseconds, and REST prints them as a binary double, which can round into the next microsecond.
     time_tolerance_us: Micros(1),
+    delisting_delay_us: Micros::ZERO,
     priority: 0,
     earlier_trades_advice: None,
     candle_offer: CandleOffer {

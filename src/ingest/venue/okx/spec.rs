@@ -17,6 +17,7 @@ pub(crate) static SPEC: VenueSpec = VenueSpec {
     dollar_quotes: &["USDC", "USD"],
     book_depths: &[],
     time_tolerance_us: Micros::ZERO,
+    delisting_delay_us: Micros::ZERO,
     priority: 1,
     earlier_trades_advice: Some(
         "okx lists the trades of about the last 80 days; for earlier ones, import its daily files with \

@@ -52,8 +52,6 @@ struct Trading {
     hours: BTreeMap<Micros, Traded>,
     /// The end of the last candle with trades, if no trade followed for a day.
     ended_us: Option<Micros>,
-    /// How long after that end the pair still counts as listed.
-    delay_us: Micros,
 }
 
 #[derive(Clone, Copy)]
@@ -130,9 +128,8 @@ impl ReplayInput {
             .fold(until_us, Micros::min);
         let times = Interval::Day.floor(first_us)..Interval::Day.ceil(until_us);
         let delay_us =
-            venue.parse().map_or(Micros::ZERO, |it: VenueId| it.spec().delisting_delay());
-        let mut pairs: Vec<_> =
-            sources.iter().map(|_| Trading { delay_us, ..Trading::default() }).collect();
+            venue.parse().map_or(Micros::ZERO, |it: VenueId| it.spec().delisting_delay_us);
+        let mut pairs: Vec<Trading> = sources.iter().map(|_| Trading::default()).collect();
         for days in windows(&times, Interval::Day, sources.len()) {
             read(reader, &sources, Interval::Day, days, |pair, at_us, it| {
                 _ = pairs[pair].days.insert(at_us, it)
@@ -165,9 +162,11 @@ impl ReplayInput {
             })?;
             pairs.iter_mut().for_each(|it| it.refine_end(&hours));
             for at_us in Micros::steps(hours.start..hours.end.min(until_us), Micros::HOUR) {
+                let is_delisted = |it: &Trading| it.has_ended(at_us.saturating_sub(delay_us));
                 let listed = pairs
                     .iter()
                     .enumerate()
+                    .filter(|(_, it)| !is_delisted(it))
                     .filter_map(|(index, it)| Some((index, it.turnover(at_us)?)));
                 let (kept, others): (Vec<_>, Vec<_>) =
                     listed.partition(|(index, _)| members.contains(index));
@@ -178,7 +177,7 @@ impl ReplayInput {
                 let chosen =
                     apply_rule(&self.filter.rule, true, kept.into_iter(), others.into_iter());
                 for &index in members.symmetric_difference(&chosen) {
-                    let exit = if pairs[index].has_ended(at_us) {
+                    let exit = if is_delisted(&pairs[index]) {
                         UniverseExit::Delisted
                     } else {
                         UniverseExit::BelowRule
@@ -207,16 +206,16 @@ impl Trading {
     }
 
     fn has_ended(&self, at_us: Micros) -> bool {
-        self.ended_us.is_some_and(|it| it + self.delay_us < at_us)
+        self.ended_us.is_some_and(|it| it < at_us)
     }
 
-    /// Returns the turnover of the 24 hours before `at_us`, or `None` if the pair was not listed then. Where hourly
+    /// Returns the turnover of the 24 hours before `at_us`, or `None` if the pair had not traded yet. Where hourly
     /// candles are missing, it is that of the last whole day.
     fn turnover(&self, at_us: Micros) -> Option<f64> {
         let today_us = Interval::Day.floor(at_us);
         let has_traded = self.days.range(..today_us).next().is_some()
             || self.hours.range(..at_us).next().is_some();
-        if !has_traded || self.has_ended(at_us) {
+        if !has_traded {
             return None;
         }
         let day_before =
