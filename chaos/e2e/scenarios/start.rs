@@ -148,9 +148,13 @@ async fn survive_faults(laptop: &Laptop, started: &Started, port: u16) -> Result
     );
     check_healthy(laptop, "it recovers from the sleep").await;
 
-    // With this lifetime, the certificates of 365 days are past their half.
+    // Certificates of 365 days, as earlier releases issued, are past their half once the lifetime is 800 days.
     let file = laptop.data_folder().join("deploy.yaml");
-    fs::write(&file, fs::read_to_string(&file)? + "certificates: { lifetime: 800d }\n")?;
+    let settings = fs::read_to_string(&file)?;
+    fs::write(&file, format!("{settings}certificates: {{ lifetime: 365d }}\n"))?;
+    let renewal = laptop.command("pki renew").arg(&file).output().await?;
+    ensure(renewal.status.success(), format!("{renewal:?}"))?;
+    fs::write(&file, format!("{settings}certificates: {{ lifetime: 800d }}\n"))?;
     check_ok("old certificates are renewed", started.printed("renewed ", 1).await);
     check_console(&started.printed("console: http://", 2).await?).await
 }

@@ -90,10 +90,10 @@ impl Apply {
     fn request_configuration(&self, out: &Path) -> Result<Exit, DeployError> {
         let (program, file) =
             (cryptorun_platform::processes::own_program(), out.join("cluster.yaml"));
+        let quoted = shell_quote(file.display());
         if is_uninitialized(&program) {
-            let file = shell_quote(file.display());
             say!(
-                "the hosts are installed; for a new cluster, run: cryptorun cluster init --config {file} --wait"
+                "the hosts are installed; for a new cluster, run: cryptorun cluster init --config {quoted} --wait"
             );
             return Ok(Exit::Done);
         }
@@ -104,9 +104,8 @@ impl Apply {
             Some(0) => Ok(Exit::Done),
             Some(code) if code == i32::from(Exit::Pending.code()) => Ok(Exit::Pending),
             _ => {
-                let file = shell_quote(file.display());
                 say!(
-                    "the hosts are installed; to request the configuration again, run: cryptorun config apply {file} --execute"
+                    "the hosts are installed; to request the configuration again, run: cryptorun config apply {quoted} --execute"
                 );
                 Ok(Exit::CheckFailed)
             }

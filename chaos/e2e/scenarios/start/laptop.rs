@@ -60,7 +60,7 @@ impl Laptop {
         Ok(serde_json::from_str(&self.run(&format!("{line} -o json"), 0).await?.0)?)
     }
 
-    fn command(&self, line: &str) -> Command {
+    pub fn command(&self, line: &str) -> Command {
         let mut command = Command::new(&self.program);
         command.args(line.split_whitespace()).current_dir(&self.home);
         command.env_clear().env("HOME", &self.home).env("USER", "ana");
