@@ -127,7 +127,8 @@ def check_filters(tab: Market) -> None:
 
 
 def check_chart(tab: Market) -> None:
-    tab.open("market")
+    # By its return, the pair could be on the second page.
+    tab.open("market?sort=turnover_24h")
     tab.choose("SOL/USD")
     tab.shows("#chart-title", "SOL/USD")
     tab.choose("15m", "#chart")
