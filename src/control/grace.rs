@@ -10,6 +10,7 @@ use crate::log::{ReplicatedLog, read_machine};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::diagnose::region_lost;
 use cryptorun_core::model::command::Command;
+use cryptorun_core::model::diagnosis::IncidentCause;
 use cryptorun_core::model::promotion::Kind;
 use cryptorun_core::model::scope::{Phase, Scope, ScopeId, Tier};
 use cryptorun_core::types::time::{LogTime, Millis};
@@ -85,6 +86,10 @@ impl<'a> GracePeriod<'a> {
                 Command::RequestPromotion(request) => {
                     request.scope.tier == Tier::Hot && request.kind == Kind::Switchover
                         || self.may_return(machine, &request.scope)
+                }
+                // Its effects may be due to the nodes, and a page keeps the cause with which it was opened.
+                Command::OpenIncident(incident) if incident.cause == IncidentCause::HolderLost => {
+                    incident.scopes.iter().any(|scope| self.may_return(machine, scope))
                 }
                 _ => false,
             }

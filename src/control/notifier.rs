@@ -11,6 +11,7 @@ mod no_quorum;
 mod reminder;
 
 use crate::drivers::DeliveryError;
+use crate::grace::GracePeriod;
 use crate::log::{Proposal, read_machine};
 use crate::service::{Service, every_node};
 use cryptorun_core::machine::notify::due::due_deliveries;
@@ -72,6 +73,7 @@ struct DeliveryState {
 }
 
 async fn deliver_due_notices(service: &Service) {
+    let grace = GracePeriod::begin(service.log(), &service.state.vacancy_timers);
     let mut tried: BTreeMap<CallKey, DeliveryState> = BTreeMap::new();
     let mut busy: BTreeSet<CallKey> = BTreeSet::new();
     let mut in_flight = FuturesUnordered::new();
@@ -79,7 +81,7 @@ async fn deliver_due_notices(service: &Service) {
     loop {
         // Record incidents first, so that an approval request caused by an incident does not page the operators a
         // second time.
-        incidents::record(service).await;
+        incidents::record(service, grace).await;
         last_change.mark_unchanged();
         let now = service.boot_time();
         let local = service.local_view();

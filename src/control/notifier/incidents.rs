@@ -1,5 +1,6 @@
 //! Observes the effects on every node, and records the start and the end of incidents while this node leads.
 
+use crate::grace::GracePeriod;
 use crate::log::Proposal;
 use crate::service::Service;
 use cryptorun_core::controller::incident::{Assessment, LocalView, Phase, assess};
@@ -27,11 +28,14 @@ pub(super) async fn observe(service: &Service) {
 }
 
 /// Proposes to open new incidents and to close ended ones. A failed proposal is repeated by the next call.
-pub(super) async fn record(service: &Service) {
+pub(super) async fn record(service: &Service, grace: GracePeriod<'_>) {
     let local = service.local_view();
-    for command in
-        service.read_machine(|machine, _| assess(machine, &diagnose(machine), &local)).commands
-    {
+    let commands = service.read_machine(|machine, _| {
+        let mut commands = assess(machine, &diagnose(machine), &local).commands;
+        commands.retain(|it| !grace.delays(machine, it));
+        commands
+    });
+    for command in commands {
         if let Err(error) = service.log().propose(Proposal::new(Actor::Controller, command)).await {
             tracing::warn!(%error, "cannot record an incident");
         }

@@ -2,11 +2,12 @@
 //! and the simulation of the recorded history.
 
 use super::world::{EAST, WEST, World, caller, config, person, simulation, worker};
-use crate::controller;
 use crate::history::recorder;
 use crate::log::{Proposal, ReplicatedLog, read_machine};
 use crate::service::simulate_offline;
+use crate::{controller, notifier};
 use cryptorun_core::controller::directive::{Directive, Want};
+use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::{Command, Report};
 use cryptorun_core::model::config::{CLUSTER_VERSION, ClusterId};
 use cryptorun_core::model::plan::Step;
@@ -417,30 +418,38 @@ async fn paused_scope_is_diagnosed_but_not_failed_over() {
     assert!(seen.diagnoses.iter().any(|d| d.confirmed), "{:?}", seen.diagnoses);
 }
 
-/// Stops the holder, runs `before_second` before each second, and counts the seconds until a failover is requested.
-async fn seconds_until_request(
+type Reaction = fn(&Machine) -> bool;
+const REQUEST: Reaction = |machine| !machine.promotions().is_empty();
+const PAGE: Reaction = |machine| machine.open_incidents().next().is_some();
+
+/// Stops the holder, runs `before_second` before each second, and counts the seconds until the leader reacts.
+async fn seconds_until(
+    has_reacted: Reaction,
     is_region_lost: bool,
     before_second: impl AsyncFn(&Scenario, u64),
 ) -> u64 {
     let mut scenario = Scenario::healthy().await;
+    tokio::spawn(notifier::run(scenario.world.service.clone()));
     scenario.workers.remove(0);
     scenario.down_region = is_region_lost.then_some(EAST);
     for second in 0..240 {
         before_second(&scenario, second).await;
         scenario.advance(1).await;
-        if !scenario.status("ana").await.open.is_empty() {
+        if scenario.world.service.read_machine(|machine, _| has_reacted(machine)) {
             return second;
         }
     }
-    panic!("no failover was requested");
+    panic!("the leader has not reacted");
 }
 
 #[tokio::test(start_paused = true)]
 async fn new_leader_waits_for_a_lost_holder_but_not_for_a_lost_region() {
-    for (is_region_lost, delay) in [(false, 6..10), (true, 0..1)] {
-        let usual = seconds_until_request(is_region_lost, async |_, _| {}).await;
+    for (reaction, is_region_lost, delay) in
+        [(REQUEST, false, 6..10), (REQUEST, true, 0..1), (PAGE, false, 6..10), (PAGE, true, 0..1)]
+    {
+        let usual = seconds_until(reaction, is_region_lost, async |_, _| {}).await;
         // No leader lasts for a second until shortly before the usual time.
-        let later = seconds_until_request(is_region_lost, async |scenario, second| {
+        let later = seconds_until(reaction, is_region_lost, async |scenario, second| {
             if second <= usual - 2 {
                 scenario.world.log.reelect().await;
             }
@@ -451,15 +460,17 @@ async fn new_leader_waits_for_a_lost_holder_but_not_for_a_lost_region() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn leaders_that_change_within_a_lease_duration_still_request_a_failover() {
-    let usual = seconds_until_request(false, async |_, _| {}).await;
-    let later = seconds_until_request(false, async |scenario, second| {
-        if second % 4 == 0 {
-            scenario.world.log.reelect().await;
-        }
-    })
-    .await;
-    assert!((usual..usual * 3 / 2).contains(&later), "{usual} s, then {later} s");
+async fn leaders_that_change_within_a_lease_duration_still_page_and_request_a_failover() {
+    let usual = seconds_until(REQUEST, false, async |_, _| {}).await;
+    for reaction in [REQUEST, PAGE] {
+        let later = seconds_until(reaction, false, async |scenario, second| {
+            if second % 4 == 0 {
+                scenario.world.log.reelect().await;
+            }
+        })
+        .await;
+        assert!((usual..usual * 3 / 2).contains(&later), "{usual} s, then {later} s");
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -467,7 +478,7 @@ async fn single_election_delays_a_failover_only_if_commits_stalled_during_the_va
     const STALLS: std::ops::Range<u64> = 20..25;
     for (stall, delay) in [(Duration::ZERO, 0..3), (Duration::from_secs(3), 6..10)] {
         let seconds_with_election_at = async |election: Option<u64>| {
-            seconds_until_request(false, async |scenario, second| {
+            seconds_until(REQUEST, false, async |scenario, second| {
                 if STALLS.contains(&second) {
                     scenario.world.clock.advance(stall);
                     tokio::time::sleep(stall).await;
