@@ -12,6 +12,7 @@ use crate::controller::region_failover;
 use crate::machine::diagnose::{self, Class};
 use crate::machine::notify::incidents::{Action, approval_action, failovers};
 use crate::machine::{Machine, drain_plan};
+use crate::model::checks::Check;
 use crate::model::node_condition::NodeCondition;
 use crate::model::promotion::Kind;
 use crate::model::refusal::Refusal;
@@ -305,7 +306,12 @@ fn copy_action(machine: &Machine, id: &ScopeId, region: &RegionName) -> Action {
             "data coverage",
         );
     }
-    let own = machine.sink_of(region, id).map_or(0, |(_, report)| report.end.seq);
+    let report = machine.sink_of(region, id).map(|it| it.1);
+    let is_damage = |it: Check| it.is_about_integrity() && !it.needs_writer() && it != Check::Tasks;
+    if !report.is_some_and(|it| it.failures().any(|(check, _)| is_damage(check))) {
+        return run("keep the copy; see which background task fails, and why", "data checks");
+    }
+    let own = report.map_or(0, |it| it.end.seq);
     let is_sound = |it: &ScopeReport| it.end.seq >= own && it.failures().next().is_none();
     let text = match machine.scopes().get(id).is_some_and(|it| reported_copies(machine, it).any(is_sound)) {
         true => format!("if the worker in {region} cannot repair it, follow docs/runbooks/lost-copy.md; to see the cause"),

@@ -136,6 +136,33 @@ fn full_disk_explains_failed_checks_before_the_node_reports_it() {
 }
 
 #[test]
+fn copy_with_a_failing_task_is_replaced_only_if_it_is_damaged_too() {
+    fn fail(report: &mut WorkerReport, checks: [Check; 2]) {
+        let failure = CheckResult::Fail("no space".to_owned());
+        for check in checks {
+            report.scopes.values_mut().for_each(|it| it.set_check(check, &failure));
+        }
+    }
+    type Fault = fn(&mut WorkerReport);
+    let faults: [(Fault, &str); 2] = [
+        (
+            |it| fail(it, [Check::Tasks, Check::Coverage]),
+            "keep the copy; see which background task",
+        ),
+        (|it| fail(it, [Check::Tasks, Check::Chain]), "lost-copy"),
+    ];
+    for (fault, expected) in faults {
+        let mut world = world();
+        world.worker_report_overrides.insert(WEST.into(), fault);
+        world.advance(Millis::secs(2));
+        let class =
+            Class::CheckFailed { scope: "warm/global".parse().unwrap(), region: WEST.into() };
+        let advice = remedy(&world.machine, &class).unwrap();
+        assert!(advice.contains(expected), "{advice}");
+    }
+}
+
+#[test]
 fn unrelated_faults_stay_separate_incidents() {
     let mut world = world();
     world.cut_links.insert(("us-west-2".into(), "eu-west-1".into()), world.now);
