@@ -111,6 +111,11 @@ impl Check {
     pub fn is_about_integrity(self) -> bool {
         !matches!(self, Self::Writable | Self::Staleness | Self::Anomaly)
     }
+
+    /// Returns whether a failure is a fault of the copy itself, which a writer would not cure.
+    pub fn means_faulty_copy(self) -> bool {
+        self.is_about_integrity() && !self.needs_writer()
+    }
 }
 
 impl fmt::Display for Check {

@@ -288,7 +288,8 @@ fn program_action(scope: &ScopeId, region: &RegionName) -> Action {
 }
 
 fn copy_action(machine: &Machine, id: &ScopeId, region: &RegionName) -> Action {
-    if let Some(newer) = machine.sink_of(region, id).and_then(|(_, it)| it.newer_history) {
+    let report = machine.sink_of(region, id).map(|it| it.1);
+    if let Some(newer) = report.and_then(|it| it.newer_history) {
         return match newer.is_fork {
             true => run(
                 format!("merge the newer history that survived in {region}"),
@@ -300,16 +301,20 @@ fn copy_action(machine: &Machine, id: &ScopeId, region: &RegionName) -> Action {
             ),
         };
     }
-    if diagnose::is_only_late(machine, id, region) {
-        return run(
+    let failed = report.into_iter().flat_map(|it| it.failures()).map(|(check, _)| check);
+    let faults: Vec<Check> = failed.filter(|it| it.means_faulty_copy()).collect();
+    let reason_to_keep = match faults[..] {
+        [] => Some((
             "keep the copy, which is not damaged; see which trades it still lacks",
             "data coverage",
-        );
-    }
-    let report = machine.sink_of(region, id).map(|it| it.1);
-    let is_damage = |it: Check| it.is_about_integrity() && !it.needs_writer() && it != Check::Tasks;
-    if !report.is_some_and(|it| it.failures().any(|(check, _)| is_damage(check))) {
-        return run("keep the copy; see which background task fails, and why", "data checks");
+        )),
+        [Check::Tasks] => {
+            Some(("keep the copy; see which background task fails, and why", "data checks"))
+        }
+        _ => None,
+    };
+    if let Some((text, command)) = reason_to_keep {
+        return run(text, command);
     }
     let own = report.map_or(0, |it| it.end.seq);
     let is_sound = |it: &ScopeReport| it.end.seq >= own && it.failures().next().is_none();

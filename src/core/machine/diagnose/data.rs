@@ -66,7 +66,7 @@ pub(super) fn failed_checks(machine: &Machine) -> Vec<Diagnosis> {
 /// Returns whether a copy at most lacks trades, and has no damage.
 pub fn is_only_late(machine: &Machine, scope: &ScopeId, region: &RegionName) -> bool {
     let mut failures = machine.sink_of(region, scope).into_iter().flat_map(|it| it.1.failures());
-    failures.all(|(check, _)| check.needs_writer() || !check.is_about_integrity())
+    !failures.any(|(check, _)| check.means_faulty_copy())
 }
 
 fn holder<'a>(machine: &'a Machine, scope: &ScopeId) -> Option<&'a Session> {
