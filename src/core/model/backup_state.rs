@@ -35,6 +35,9 @@ pub struct ScopeBackups {
     pub due_since: Option<LogTime>,
     /// The region that is to take the due backup.
     pub ordered_from: Option<RegionName>,
+    /// A backup that started before this time has an outdated roster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub roster_changed_at: Option<WallTime>,
 }
 
 impl BackupState {
@@ -56,8 +59,10 @@ impl ScopeBackups {
     }
 
     pub fn is_due(&self, now: WallTime) -> bool {
+        let has_roster = |at| self.roster_changed_at.is_none_or(|it| it <= at || it > now);
         let is_current = |it: &BackupState| {
-            it.damaged_files == 0 && it.at.is_some_and(|at| now.since(at) < BACKUP_INTERVAL)
+            it.damaged_files == 0
+                && it.at.is_some_and(|at| now.since(at) < BACKUP_INTERVAL && has_roster(at))
         };
         !self.regions.is_empty() && !self.newest(now).is_some_and(|it| is_current(it.1))
     }

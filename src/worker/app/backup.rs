@@ -61,7 +61,7 @@ pub struct BackupSettings {
     pub destination: Option<Destination>,
     /// The region in which a destination folder's volume is declared to be.
     pub folder_region: Option<RegionName>,
-    /// The number of latest backups to retain, besides the weekly and monthly ones.
+    /// The number of latest backups to retain, and of days whose last backup is retained.
     pub keep: usize,
 }
 

@@ -21,6 +21,16 @@ impl Machine {
         }
     }
 
+    /// Makes new backups due after a change of the roster. If all hosts are lost, only a backup has the roster, and an
+    /// older one would give removed users their access back.
+    pub(in crate::machine) fn outdate_backups(&mut self, context: &mut ApplyContext) {
+        let backed_up = self.scopes_with_rows().filter(|it| !it.backups.regions.is_empty());
+        let now = context.at.wall;
+        for id in backed_up.map(|it| it.id.clone()).collect::<Vec<_>>() {
+            self.change_scope(context, &id, |scope| scope.backups.roster_changed_at = Some(now));
+        }
+    }
+
     /// Returns a scope's new record of backups, if it differs from the present one.
     fn changed_backups(&self, scope: &Scope) -> Option<ScopeBackups> {
         let (before, now) = (&scope.backups, self.now());
@@ -48,8 +58,7 @@ impl Machine {
         let rank = |region: &'a RegionName| {
             let (_, report) = self.usable_sink_of(region, &scope.id)?;
             let state = report.backup.as_ref().filter(|it| it.has_destination)?;
-            let mut failures = report.failures();
-            let is_damaged = failures.any(|(it, _)| it.is_about_integrity() && !it.needs_writer());
+            let is_damaged = report.failures().any(|(it, _)| it.means_faulty_copy());
             let has_no_order = scope.backups.ordered_from.as_ref() != Some(region);
             let is_replica = *region != scope.assigned;
             Some((state.failure.is_some(), is_damaged, has_no_order, is_replica, region))

@@ -206,6 +206,7 @@ impl Machine {
             self.follow_roster(context, previous, &entry.roster);
             self.follow_tls_keys(context, previous, &entry.roster);
         }
+        self.outdate_backups(context);
         self.note_new_keys();
         self.change_enrollment(context, |it| {
             it.offered_keys.clear();

@@ -203,7 +203,8 @@ impl Catalog {
     }
 
     /// Deletes the backups that the complete backup `current` supersedes, except those since the `keep`-th last complete
-    /// one, and the weekly and monthly ones. Then deletes the chunks that no backup needs. `self` and `listed` are from before `current`.
+    /// one, the last of each of `keep` days, and the weekly and monthly ones. Then deletes the chunks that no backup
+    /// needs. `self` and `listed` are from before `current`.
     pub(super) fn prune(
         &self,
         repository: &Repository,
@@ -212,15 +213,18 @@ impl Catalog {
         keep: usize,
     ) -> io::Result<()> {
         let (mut complete, mut released, mut later) = (1, BTreeSet::new(), current.at);
+        // Many backups in one day must not displace those of the days before.
+        let days = (Millis::days(1), keep.saturating_sub(1) as u64);
         for (name, entry) in
             self.backups.iter().rev().filter(|it| current.supersedes.contains(it.0))
         {
             let at = entry.manifest.at;
             let ends_period = |(period, count): (Millis, u64)| {
                 at.0 / period.0 < later.0 / period.0
-                    && current.at.0 / period.0 <= at.0 / period.0 + count
+                    && current.at.0 / period.0 <= (at.0 / period.0).saturating_add(count)
             };
-            let is_periodic = entry.is_complete() && KEPT_PERIODS.into_iter().any(ends_period);
+            let is_periodic =
+                entry.is_complete() && KEPT_PERIODS.into_iter().chain([days]).any(ends_period);
             later = if entry.is_complete() { at } else { later };
             if complete >= keep && !is_periodic {
                 released.extend(repository.hashes_in_manifest(name)?);

@@ -497,6 +497,17 @@ fn year_of_daily_backups_keeps_a_week_and_the_last_of_four_weeks_and_six_months(
 }
 
 #[test]
+fn many_backups_in_one_day_leave_those_of_the_days_before() {
+    let host = Host::new();
+    for second in (1..=4).map(|day| day * DAY_SECS).chain((1..=5).map(|it| 4 * DAY_SECS + it)) {
+        host.back_up(second, 3);
+    }
+    let kept: Vec<u64> =
+        host.catalog().backups.values().map(|it| it.manifest.at.0 / 1000 / DAY_SECS).collect();
+    assert_eq!(kept, [2, 3, 4, 4, 4]);
+}
+
+#[test]
 fn empty_mount_point_is_no_place_for_a_later_backup() {
     let host = Host::new();
     host.back_up(1, 7);

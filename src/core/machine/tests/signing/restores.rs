@@ -4,9 +4,11 @@ use super::roster::suspension;
 use super::*;
 use crate::machine::tests::administration::{restore, take_backup};
 use crate::machine::tests::world::{EAST, EU, WEST, assert_refused};
+use crate::model::backup_state::BackupState;
 use crate::model::command::CancelRules;
 use crate::model::command::signing::OfferRoster;
 use crate::model::record::Record;
+use crate::model::report::WorkerReport;
 use crate::model::restore::Begin;
 use crate::model::roster::chain::RosterChain;
 use crate::model::rules::RuleId;
@@ -44,6 +46,27 @@ fn backup_brings_back_neither_a_removed_user_nor_an_unsigned_holder() {
     world.advance(Millis::secs(30));
     assert_eq!(world.holder(), Some(EAST.into()));
     world.move_to(EU, ["root", "ben"]);
+}
+
+#[test]
+fn removal_of_a_user_makes_a_backup_due_until_one_has_started_after_it() {
+    fn report_backup(report: &mut WorkerReport, age: Millis) {
+        for it in report.scopes.values_mut() {
+            let at = Some(it.watermark - age);
+            it.backup = Some(BackupState { at, has_destination: true, ..Default::default() });
+        }
+    }
+    let order_after_a_while = |world: &mut World| {
+        world.advance(Millis::secs(15));
+        world.scope().backups.ordered_from.clone()
+    };
+    let mut world = World::signed(&["root", "ben", "eve"]);
+    world.worker_report_overrides.insert(EAST.into(), |it| report_backup(it, Millis::mins(60)));
+    assert_eq!(order_after_a_while(&mut world), None);
+    world.agree(world.departure("eve"), &["root", "ben"]);
+    assert_eq!(order_after_a_while(&mut world), Some(EAST.into()));
+    world.worker_report_overrides.insert(EAST.into(), |it| report_backup(it, Millis::ZERO));
+    assert_eq!(order_after_a_while(&mut world), None);
 }
 
 /// Restores a backup with the signatures of root and ben, and waits for the holder.
