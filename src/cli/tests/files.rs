@@ -7,6 +7,8 @@ use axum::extract::Query;
 use axum::routing::{get, post};
 use cryptorun_core::model::audit::{AuditEntry, AuditHead};
 use cryptorun_core::model::command::Outcome;
+use cryptorun_core::model::diagnosis::IncidentCause;
+use cryptorun_core::model::severity::Severity;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::wire::{Accepted, AuditPage, AuditVerdict, InitRequest};
 use cryptorun_view::exit::Exit;
@@ -61,6 +63,25 @@ async fn init_sends_only_a_valid_configuration() {
     let ran = run(&cluster, &format!("cryptorun cluster init --expect 3 --config {good}")).await;
     assert_eq!(ran.exit, Exit::Done, "{ran:?}");
     assert_eq!(*got.lock().unwrap(), [(3, "demo".to_owned())]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn init_warns_of_a_missing_backup_instead_of_waiting_for_it() {
+    let (_folder, good, _) = write_settings_files();
+    let mut status = super::fixtures::status();
+    let incident = serde_json::json!({
+        "subject": "backups", "cause": IncidentCause::BackupAtRisk, "severity": Severity::Ticket,
+        "confirmed": true, "headline": "there is no backup of warm/eu", "effect": "data would be lost",
+        "action": "set a destination", "since": status.at.wall, "lasting": 0, "scopes": [], "symptoms": [],
+    });
+    status.incidents.push(serde_json::from_value(incident).unwrap());
+    let init = async || Json(Accepted { index: 2, outcome: Outcome::Done });
+    let cluster =
+        MockCluster::with_routes([("/v1/cluster/init", post(init)), ("/v1/status", serve(status))]);
+    let ran = run(&cluster, &format!("cryptorun cluster init --config {good} --wait 1s")).await;
+    assert_eq!(ran.exit, Exit::Done, "{ran:?}");
+    assert_contains(&ran.err, "warning: there is no backup of warm/eu");
+    assert_eq!(run(&cluster, "cryptorun replication status --check").await.exit, Exit::CheckFailed);
 }
 
 fn build_audit_chain(count: u64) -> (Vec<AuditEntry>, AuditHead) {

@@ -232,17 +232,34 @@ pub fn is_healthy(status: &Status) -> bool {
 
 /// Returns a line for each thing that needs attention.
 pub fn problems(status: &Status) -> Vec<String> {
+    [outages(status), risks(status)].concat()
+}
+
+/// Returns a line for each problem that affects the cluster's work now.
+pub fn outages(status: &Status) -> Vec<String> {
     let serious = visible_diagnoses(status).filter(|found| found.severity != Severity::Info);
     let lines = serious.map(|found| diagnosis(found, status.at.wall, &TerminalInfo::default()));
-    let undiagnosed = status.incidents.iter().filter(|it| it.symptoms.is_empty());
-    let pages = undiagnosed.filter(|it| match it.cause {
-        IncidentCause::DiskFilling | IncidentCause::BackupAtRisk | IncidentCause::NoPager => {
-            it.severity != Severity::Info
-        }
-        _ => it.severity == Severity::Page && it.confirmed,
-    });
-    let lines = lines.chain(pages.map(|it| format!("{}: {}", it.headline, it.effect)));
-    lines.chain(join_phrases(missed_targets(status))).collect()
+    let pages =
+        undiagnosed(status, |it| !is_risk(it) && it.severity == Severity::Page && it.confirmed);
+    lines.chain(pages).chain(join_phrases(missed_targets(status))).collect()
+}
+
+/// Returns a line for each problem that does no harm yet, and that waiting does not end.
+pub fn risks(status: &Status) -> Vec<String> {
+    undiagnosed(status, |it| is_risk(it) && it.severity != Severity::Info).collect()
+}
+
+fn is_risk(incident: &ActiveIncident) -> bool {
+    use IncidentCause::{BackupAtRisk, DiskFilling, NoPager};
+    matches!(incident.cause, DiskFilling | BackupAtRisk | NoPager)
+}
+
+fn undiagnosed(
+    status: &Status,
+    is_wanted: fn(&ActiveIncident) -> bool,
+) -> impl Iterator<Item = String> {
+    let wanted = status.incidents.iter().filter(move |it| it.symptoms.is_empty() && is_wanted(it));
+    wanted.map(|it| format!("{}: {}", it.headline, it.effect))
 }
 
 fn overview(scopes: &[ScopeStatus]) -> Table {

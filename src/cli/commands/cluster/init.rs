@@ -13,7 +13,7 @@ use cryptorun_core::model::users::Role;
 use cryptorun_core::types::ssh::PublicKey;
 use cryptorun_core::wire::{Accepted, InitRequest, RuleStatus, Status};
 use cryptorun_view::failure::settings_failure;
-use cryptorun_view::render::status::problems;
+use cryptorun_view::render::status::{outages, risks};
 use cryptorun_view::render::text::or_none;
 use cryptorun_view::signing::{VerifiedRoster, fetch_roster};
 use std::path::PathBuf;
@@ -125,14 +125,17 @@ async fn wait_until_healthy(timeout: Duration, context: &mut Context) -> Command
     context.screen.print_stderr("waiting for the workers");
     let (begun, mut healthy_polls) = (Instant::now(), 0);
     loop {
-        let issues = match context.client.get::<Status>("/v1/status").await {
-            Ok(status) => problems(&status),
-            Err(failure @ Failure::Unreachable { .. }) => vec![failure.to_string()],
+        let (issues, warnings) = match context.client.get::<Status>("/v1/status").await {
+            Ok(status) => (outages(&status), risks(&status)),
+            Err(failure @ Failure::Unreachable { .. }) => (vec![failure.to_string()], Vec::new()),
             Err(failure) => return Err(failure),
         };
         healthy_polls = if issues.is_empty() { healthy_polls + 1 } else { 0 };
         if healthy_polls == HEALTHY_POLLS {
             context.screen.print_stderr("every scope is held and replicated");
+            for it in warnings {
+                context.screen.print_stderr(format_args!("warning: {it}; see: cryptorun status"));
+            }
             return Ok(Exit::Done);
         }
         if !issues.is_empty() && begun.elapsed() >= timeout {
