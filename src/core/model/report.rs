@@ -15,7 +15,7 @@ use crate::model::scope::{ScopeId, SinkRole};
 use crate::types::clock_offset::Offset;
 use crate::types::link_stats::Path;
 use crate::types::parse::ParseError;
-use crate::types::position::Position;
+use crate::types::position::{Hash, Position};
 use crate::types::region::{Link, RegionName};
 use crate::types::time::{LogTime, Millis, WallTime};
 use crate::types::token::Token;
@@ -53,6 +53,9 @@ pub struct WorkerReport {
     /// Set while many of the recent reads have failed.
     #[serde(default)]
     pub failed_reads: Option<FailedReads>,
+    /// The hash of the last roster entry that the worker has pinned.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub roster: Option<Hash>,
 }
 
 /// The reads of the last half minute that a worker could not serve.

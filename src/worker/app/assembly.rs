@@ -156,6 +156,7 @@ impl Worker {
             clock: Arc::clone(clock),
             spawn: Arc::clone(&platform.spawn),
             session: Arc::clone(&session),
+            roster: Arc::clone(&roster),
             regions: Arc::clone(&regions),
             event_log: log.clone(),
             scopes: OnceLock::new(),

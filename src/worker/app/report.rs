@@ -5,6 +5,7 @@ use crate::ingest::session::Feed;
 use crate::query::read_health::ReadHealth;
 use crate::query::timelines::candles_overdue_after;
 use crate::replication::peers::Regions;
+use crate::scope::roster::RosterGuard;
 use crate::storage::event_log::EventLog;
 use crate::storage::fenced_log::proofs::Proofs;
 use crate::tiers::handle::ScopeHandle;
@@ -40,6 +41,7 @@ pub struct ReportSources {
     pub clock: Arc<dyn Clock>,
     pub spawn: Arc<dyn Spawn>,
     pub session: Arc<SessionState>,
+    pub roster: Arc<RosterGuard>,
     pub regions: Arc<Regions>,
     pub event_log: EventLog,
     /// The worker's scopes. They are set after construction, because the scopes need the session client, which needs
@@ -84,6 +86,7 @@ impl Reporter for ReportSources {
             queue_syncs: queue.syncs,
             space: *lock(&self.latest_space),
             failed_reads: self.reads.failures(now),
+            roster: self.roster.status().last_hash,
             feeds: self.feed_states(now),
             arrived_ago: self.regions.time_since_arrival(),
             reach: self.regions.link_statuses(),

@@ -51,7 +51,9 @@ impl Machine {
             let too_few = Problem::TooFewWorkers { scope: scope.id.clone(), regions };
             Operation::Adopt.require(self.trusted_sinks(scope).count() >= regions, too_few)?;
         }
-        Ok(())
+        // The workers would refuse every grant of an adoption that was signed under another roster than theirs.
+        let Some(region) = self.region_with_unknown_roster() else { return Ok(()) };
+        Err(Operation::Adopt.refuse(Problem::RosterNotOffered { region: region.clone() }))
     }
 
     pub(in crate::machine) fn adopt(&mut self, context: &mut ApplyContext, rule: &RuleChange) {

@@ -18,6 +18,7 @@ use crate::model::roster::{QUORUM_MIN, Roster, count};
 use crate::model::rules::{RuleChange, RuleDiff, RuleOutcome, RuleState, VoidCause};
 use crate::model::statement::{ProposalId, Statement};
 use crate::model::users::{Actor, OperatorId, Role};
+use crate::types::region::RegionName;
 use crate::types::ssh::PublicKey;
 use crate::types::text::comma_list;
 use crate::types::time::Stamp;
@@ -371,6 +372,16 @@ impl Machine {
     /// Returns whether the cluster has no roster, or only the one-user entry of a new cluster.
     fn may_replace_roster(&self) -> bool {
         self.roster().is_none_or(|roster| roster.number == 1 && roster.users.len() == 1)
+    }
+
+    /// Returns the region of a worker whose pinned roster a new cluster could continue, but has not received.
+    pub(in crate::machine) fn region_with_unknown_roster(&self) -> Option<&RegionName> {
+        let signing = &self.roster.signing;
+        let offered = RosterChain::link(&signing.enrollment.offered_roster).unwrap_or_default();
+        let is_known =
+            |hash| signing.chain.entries().chain(offered.entries()).any(|it| it.hash == hash);
+        let worker = self.live_workers().find(|it| !it.report.roster.is_none_or(is_known));
+        worker.filter(|_| self.may_replace_roster()).map(|it| &it.region)
     }
 
     /// Continues the roster of the earlier cluster whose data is being adopted, if its workers have offered one.

@@ -210,6 +210,8 @@ facts! {
         // Restores, adoptions and upgrades.
         NothingToAdopt => "no running worker stores data that another cluster wrote; if a stopped worker does, start it and try again";
         TooFewWorkers { scope: ScopeId, regions: usize } => "{scope} needs the workers of {regions} regions; start them";
+        RosterNotOffered { region: RegionName } =>
+            "the worker in {region} has not sent its roster yet; try again, and if this lasts, check that worker's log or stop it";
         NoRestoreWaits => "no restore from this backup is waiting for approval";
         NotBegun { backup: Hash } => "the upload of {} was interrupted or never started; start the restore again", backup.short();
         PartOutOfOrder { part: u32, next: u32 } => "it arrived out of order (part {part} instead of {next}); start the restore again";

@@ -138,6 +138,8 @@ fn adoption_continues_the_roster_of_the_lost_cluster() {
     let chain = world.machine.roster_chain().clone();
     world.workers.values_mut().for_each(|worker| worker.restart());
     world.found_signed();
+    world.advance(Millis::secs(2));
+    assert_refused(world.propose_rule("root", RuleDiff::Adopt), "has not sent its roster yet");
     reconnect(&mut world);
     assert_ne!(world.machine.roster_chain(), &chain, "a worker alone replaces nothing");
     world.agree(RuleDiff::Adopt, &["root", "ben"]);

@@ -266,6 +266,7 @@ impl World {
         let mut report = WorkerReport {
             scopes: BTreeMap::from([(self.scope_id.clone(), scope)]),
             clock_offset_ms: self.clock_offsets_ms.get(&worker.region).copied().unwrap_or(0),
+            roster: worker.pinned.chain.last_hash(),
             ..WorkerReport::default()
         };
         if let Some(more) = self.worker_report_overrides.get(&worker.name) {
