@@ -54,7 +54,7 @@ pub struct WorkerReport {
     #[serde(default)]
     pub failed_reads: Option<FailedReads>,
     /// The hash of the last roster entry that the worker has pinned.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub roster: Option<Hash>,
 }
 
