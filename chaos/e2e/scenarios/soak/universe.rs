@@ -33,6 +33,8 @@ const WATCHED_AFTER: Millis = Millis::mins(7);
 const QUICK_WATCHED_AFTER: Millis = Millis::secs(150);
 /// A pair that the rule does not select.
 const NAMED_PAIR: &str = "BTC/EUR";
+/// Only `warm/eu` has this pair until the rule is first evaluated, so its live data in eu-west-1 stays in that region.
+const RESIDENT_PAIR: &str = "ETH/USD";
 const NEW_HOLDER: &str = "us-west-2";
 
 pub async fn run(arguments: &Arguments) -> Result {
@@ -61,7 +63,7 @@ pub async fn run(arguments: &Arguments) -> Result {
         let is_delisted = |symbol: &str| {
             observer.changes.iter().any(|it| it.kind == Change::Delisted && it.symbol == symbol)
         };
-        let steady = world.options.symbols().into_iter().filter(|it| !is_delisted(it));
+        let steady = readable_symbols(world).into_iter().filter(|it| !is_delisted(it));
         let mut spans = Vec::from_iter(steady.map(|it| (it, begun..end)));
         spans
             .extend(observer.added_pairs().map(|(symbol, followed_at)| (symbol, followed_at..end)));
@@ -70,6 +72,11 @@ pub async fn run(arguments: &Arguments) -> Result {
         stored::check_tables(world, &(begun..end)).await
     })
     .await
+}
+
+/// Returns the first pairs whose live data the user may read in every region.
+fn readable_symbols(world: &World) -> Vec<&'static str> {
+    world.options.symbols().into_iter().filter(|it| *it != RESIDENT_PAIR).collect()
 }
 
 fn use_whole_market(options: &mut DemoOptions, pairs: u16) {

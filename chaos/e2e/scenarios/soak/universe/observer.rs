@@ -94,7 +94,7 @@ impl<'a> Observer<'a> {
     pub async fn begin(world: &'a World) -> Result<Self> {
         let (shape, selected) = (
             MarketShape::Whole { pairs: world.options.pairs.into(), realism: Default::default() },
-            world.options.symbols(),
+            super::readable_symbols(world),
         );
         let is_everywhere = |rank: &usize| {
             Exchange::OF_DEMO
