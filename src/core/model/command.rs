@@ -49,7 +49,6 @@ pub struct Entry {
 
 /// An operation on the state machine. `apply` validates each command, and refuses it unless the state allows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(clippy::large_enum_variant, reason = "entries are shared, and seldom moved")]
 pub enum Command {
     /// Initializes the cluster, as its first command.
     Initialize(Initialize),
