@@ -28,6 +28,7 @@ use std::str::FromStr;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct WorkerReport {
+    // `RenewChanges` encodes a report by position, so serde must not skip any field.
     /// The status of each scope of which the worker stores a copy.
     pub scopes: BTreeMap<ScopeId, ScopeReport>,
     pub disk: DiskState,
