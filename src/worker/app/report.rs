@@ -86,7 +86,7 @@ impl Reporter for ReportSources {
             queue_syncs: queue.syncs,
             space: *lock(&self.latest_space),
             failed_reads: self.reads.failures(now),
-            roster: self.roster.status().last_hash,
+            roster: self.roster.last_hash(),
             feeds: self.feed_states(now),
             arrived_ago: self.regions.time_since_arrival(),
             reach: self.regions.link_statuses(),

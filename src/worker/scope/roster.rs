@@ -96,6 +96,10 @@ impl RosterGuard {
         })
     }
 
+    pub fn last_hash(&self) -> Option<Hash> {
+        lock(&self.state).pinned.chain.last_hash()
+    }
+
     /// Returns the pinned roster's identity, and the refusals that have lasted.
     pub fn status(&self) -> WorkerRoster {
         let (state, now) = (lock(&self.state), self.clock.boot());

@@ -303,18 +303,12 @@ fn copy_action(machine: &Machine, id: &ScopeId, region: &RegionName) -> Action {
     }
     let failed = report.into_iter().flat_map(|it| it.failures()).map(|(check, _)| check);
     let faults: Vec<Check> = failed.filter(|it| it.means_faulty_copy()).collect();
-    let reason_to_keep = match faults[..] {
-        [] => Some((
-            "keep the copy, which is not damaged; see which trades it still lacks",
-            "data coverage",
-        )),
-        [Check::Tasks] => {
-            Some(("keep the copy; see which background task fails, and why", "data checks"))
-        }
-        _ => None,
-    };
-    if let Some((text, command)) = reason_to_keep {
-        return run(text, command);
+    if faults.is_empty() {
+        let text = "keep the copy, which is not damaged; see which trades it still lacks";
+        return run(text, "data coverage");
+    }
+    if faults == [Check::Tasks] {
+        return run("keep the copy; see which background task fails, and why", "data checks");
     }
     let own = report.map_or(0, |it| it.end.seq);
     let is_sound = |it: &ScopeReport| it.end.seq >= own && it.failures().next().is_none();

@@ -329,8 +329,7 @@ impl Machine {
         if let Some(error) = error.filter(|_| !self.may_replace_roster()) {
             return Err(refused(error));
         }
-        let mut offered =
-            RosterChain::link(&self.roster.signing.enrollment.offered_roster).map_err(refused)?;
+        let mut offered = self.offered_chain();
         let known = offered.clone();
         let mut new = offer.entries.iter().skip_while(|signed| known.contains(signed));
         if new.try_for_each(|signed| offered.push_trusted(signed.clone())).is_err() {
@@ -376,18 +375,22 @@ impl Machine {
 
     /// Returns the region of a worker whose pinned roster a new cluster could continue, but has not received.
     pub(in crate::machine) fn region_with_unknown_roster(&self) -> Option<&RegionName> {
-        let signing = &self.roster.signing;
-        let offered = RosterChain::link(&signing.enrollment.offered_roster).unwrap_or_default();
-        let is_known =
-            |hash| signing.chain.entries().chain(offered.entries()).any(|it| it.hash == hash);
-        let worker = self.live_workers().find(|it| !it.report.roster.is_none_or(is_known));
-        worker.filter(|_| self.may_replace_roster()).map(|it| &it.region)
+        if !self.may_replace_roster() {
+            return None;
+        }
+        let (own, offered) = (&self.roster.signing.chain, self.offered_chain());
+        let is_known = |hash| own.entries().chain(offered.entries()).any(|it| it.hash == hash);
+        self.live_workers().find(|it| !it.report.roster.is_none_or(is_known)).map(|it| &it.region)
+    }
+
+    /// Returns the entries that workers have offered. They were linked before they were stored.
+    fn offered_chain(&self) -> RosterChain {
+        RosterChain::link(&self.roster.signing.enrollment.offered_roster).unwrap_or_default()
     }
 
     /// Continues the roster of the earlier cluster whose data is being adopted, if its workers have offered one.
     pub(in crate::machine) fn adopt_roster(&mut self, context: &mut ApplyContext) {
-        let offered =
-            RosterChain::link(&self.roster.signing.enrollment.offered_roster).unwrap_or_default();
+        let offered = self.offered_chain();
         if self.may_replace_roster() && offered.current().is_some() {
             self.install_chain(context, offered);
         }
