@@ -111,10 +111,15 @@ fn backups(machine: &Machine, now: WallTime) -> Option<Danger> {
         false => Some((missing_setup(machine)?, BackupFault::Missing)),
     };
     let written = machine.scopes_with_rows().filter(|it| !it.history.is_empty());
-    let faults: Vec<_> = written.filter_map(|it| Some((fault(it)?, &it.id))).collect();
-    let (worst @ (severity, fault), _) = faults.iter().min()?;
-    let scopes = and_list(faults.iter().filter(|it| it.0 == *worst).map(|it| it.1));
-    let set_up = || ("set a destination, as in docs/backups.md".to_owned(), None);
+    let faults: Vec<_> = written.filter_map(|it| Some((fault(it)?, it))).collect();
+    let worst @ (severity, fault) = faults.iter().map(|it| &it.0).min()?;
+    let affected = faults.iter().filter(|it| it.0 == *worst).map(|it| it.1);
+    let scopes = and_list(affected.clone().map(|it| &it.id));
+    let set_up = || {
+        let home = affected.clone().find_map(|it| it.policy.residency.as_ref());
+        let place = home.map(|it| format!(" and declare that it is in {it}")).unwrap_or_default();
+        (format!("set a destination{place}, as in docs/backups.md"), None)
+    };
     let (headline, action) = match fault {
         BackupFault::Failed(region, cause) => (
             format!("the backup of {scopes} fails in {region}"),

@@ -8,7 +8,7 @@ use crate::model::disk_space::{DiskSpace, SpaceTrend};
 use crate::model::fresh_pairs::FreshPairs;
 use crate::model::notify::{EscalationLevel, Notice, Notify, Way};
 use crate::model::report::{DiskState, FailedReads, FeedState, RegionReport, WorkerReport};
-use crate::model::scope::Mode;
+use crate::model::scope::{Mode, Tier};
 use crate::model::users::Actor;
 use crate::types::link_stats::Path;
 use crate::types::region::Link;
@@ -570,12 +570,16 @@ fn due_backup_is_ordered_from_the_holder_then_from_another_copy_and_pages_if_non
 
 #[test]
 fn three_hosts_without_a_backup_or_a_pager_have_something_to_do() {
-    let mut world = World::running(Mode::Approve);
-    assert!(checked_incidents(&world).is_empty());
-    for (name, region) in &mut world.machine.cluster.as_mut().unwrap().config.regions {
-        region.api = format!("{name}.internal:7400");
+    for (group, primary) in [("global", EAST), ("eu", EU)] {
+        let mut world = World::of(ScopeId::new(Tier::Warm, group), primary, Mode::Approve);
+        world.advance(Millis::secs(90));
+        assert!(checked_incidents(&world).is_empty());
+        for (name, region) in &mut world.machine.cluster.as_mut().unwrap().config.regions {
+            region.api = format!("{name}.internal:7400");
+        }
+        assert_eq!(world.incident_causes(), ["backup_at_risk", "no_pager"]);
+        assert_eq!(checked_incidents(&world)[0].action.contains(primary), group == "eu");
     }
-    assert_eq!(world.incident_causes(), ["backup_at_risk", "no_pager"]);
 }
 
 #[test]

@@ -158,7 +158,7 @@ impl World {
         let mut config = config(mode);
         if let Some(policy) = config.scopes.remove(&warm()) {
             let primary = primary.into();
-            config.scopes.insert(id.clone(), ScopePolicy { primary, ..policy });
+            config.scopes.entry(id.clone()).or_insert(ScopePolicy { primary, ..policy });
         }
         Self::initialize(id, config)
     }
