@@ -17,6 +17,9 @@ use arrow_schema::{DataType, Field, Schema};
 use cryptorun_core::types::market_time::Micros;
 use std::sync::Arc;
 
+/// This many rows stay in a core's cache while one column after another is read from them.
+const CACHED_ROWS: usize = 128;
+
 /// Converts rows to columns.
 pub fn to_batch<R: ExportRow>(rows: &[R]) -> Result<RecordBatch, FileError> {
     let (example, schema) = (R::example(), Arc::new(schema::<R>(Numbers::Exact)));
@@ -24,9 +27,9 @@ pub fn to_batch<R: ExportRow>(rows: &[R]) -> Result<RecordBatch, FileError> {
         .iter()
         .map(|(_, cell)| ColumnBuilder::like(cell(&example), rows.len()))
         .collect();
-    for row in rows {
+    for rows in rows.chunks(CACHED_ROWS) {
         for (builder, (_, cell)) in builders.iter_mut().zip(R::COLUMNS) {
-            builder.push(cell(row));
+            rows.iter().for_each(|row| builder.push(cell(row)));
         }
     }
     let columns = builders.into_iter().map(ColumnBuilder::finish).collect::<Result<_, _>>()?;
@@ -105,6 +108,7 @@ impl<'a> ColumnBuilder<'a> {
         }
     }
 
+    #[inline(always)]
     fn push(&mut self, cell: ExportCell<'a>) {
         match (self, cell) {
             (Self::Text(to), ExportCell::Text(text)) => to.push(text, 1),

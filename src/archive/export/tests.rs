@@ -4,6 +4,7 @@ use super::*;
 use crate::file::scan::{Scanner, Selection};
 use crate::import::files::Body;
 use crate::import::{ImportOptions, rows::ImportReader};
+use crate::responses::FactorRow;
 use crate::tables::trades::synthetic_ids::synthetic_id_at;
 use crate::tables::trades::tests::trade;
 use crate::tables::trades::{self, TableTrade};
@@ -93,6 +94,26 @@ fn stored_columns_and_rows_give_the_same_text() {
     let event = String::from_utf8(event).unwrap();
     assert!(event.contains(r#""id":null"#), "{event}");
     assert!(String::from_utf8(encoded(ExportFormat::Json, &rows)).unwrap().contains(&event));
+}
+
+#[test]
+fn constant_and_empty_columns_are_written_like_others() {
+    let row = |n: usize| FactorRow {
+        venue: "kraken".to_owned(),
+        symbol: format!("S{}/USD", n % 7),
+        rsi: (!n.is_multiple_of(3)).then_some(n as f64),
+        ..FactorRow::default()
+    };
+    let (rows, mut text) = (Vec::from_iter((0..300).map(row)), Vec::new());
+    for (index, rows) in [&rows[..1], &rows[1..]].into_iter().enumerate() {
+        text::write_json_rows(&mut text, &to_batch(rows).unwrap(), index > 0).unwrap();
+    }
+    let alone = rows.iter().map(|row| {
+        let mut text = Vec::new();
+        text::write_json_row(&mut text, row, &mut text::TimeWriter::default());
+        text
+    });
+    assert!(text == alone.collect::<Vec<_>>().join(&b",\n"[..]));
 }
 
 #[test]

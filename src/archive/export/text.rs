@@ -6,7 +6,7 @@ use crate::file::row_batch::dictionary_of;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Decimal128Type, Float64Type, Int64Type, TimestampMicrosecondType};
 use arrow_array::{Array, ArrayRef, RecordBatch};
-use arrow_buffer::{BooleanBuffer, NullBuffer};
+use arrow_buffer::BooleanBuffer;
 use cryptorun_core::types::market_time::Micros;
 
 const ONE: u128 = 1_000_000_000_000_000_000;
@@ -53,7 +53,7 @@ pub fn write_json_row<R: ExportRow>(out: &mut Vec<u8>, row: &R, times: &mut Time
     out.push(b'}');
 }
 
-/// Writes each row as [`write_json_row`] does. `follows_rows` says whether the array already has elements.
+/// Writes one or more rows as [`write_json_row`] does. `follows_rows` says whether the array already has elements.
 pub(super) fn write_json_rows(
     out: &mut Vec<u8>,
     rows: &RecordBatch,
@@ -61,40 +61,48 @@ pub(super) fn write_json_rows(
 ) -> Result<(), FileError> {
     let schema = rows.schema();
     let names = schema.fields().iter().enumerate().map(|(index, field)| {
-        format!("{}\"{}\":", if index == 0 { ",\n{" } else { "," }, field.name())
+        format!("{}\"{}\":", if index == 0 { '{' } else { ',' }, field.name())
     });
-    let start = out.len();
-    write_rows(out, rows, names.collect(), b'}', write_json_cell)?;
-    if !follows_rows {
-        out.drain(start..start + ",\n".len());
-    }
+    out.extend(if follows_rows { ",\n" } else { "" }.as_bytes());
+    write_rows(out, rows, names, "},\n", write_json_cell)?;
+    out.truncate(out.len() - ",\n".len());
     Ok(())
 }
 
 pub(super) fn write_csv_rows(out: &mut Vec<u8>, rows: &RecordBatch) -> Result<(), FileError> {
     let separators = (0..rows.num_columns()).map(|index| ",".repeat(index.min(1)));
-    write_rows(out, rows, separators.collect(), b'\n', write_csv_cell)
+    write_rows(out, rows, separators, "\n", write_csv_cell)
 }
 
 /// Writes each cell after its column's prefix, and `end` after each row.
 fn write_rows(
     out: &mut Vec<u8>,
     rows: &RecordBatch,
-    prefixes: Vec<String>,
-    end: u8,
+    prefixes: impl Iterator<Item = String>,
+    end: &str,
     write: impl Fn(&mut Vec<u8>, ExportCell<'_>, &mut TimeWriter),
 ) -> Result<(), FileError> {
-    const TYPICAL_CELL_BYTES: usize = 12;
-    let columns = rows.columns().iter().map(|it| Some((Values::of(it, &write)?, it.nulls())));
-    let columns: Vec<(Values<'_>, Option<&NullBuffer>)> =
-        columns.collect::<Option<_>>().ok_or(FileError::SchemaMismatch)?;
-    out.reserve(
-        rows.num_rows() * prefixes.iter().map(|it| it.len() + TYPICAL_CELL_BYTES).sum::<usize>(),
-    );
-    let mut times = TimeWriter::default();
+    const TYPICAL_CELL_BYTES: usize = 24;
+    let (mut columns, mut prefix, mut times) = (Vec::new(), Vec::new(), TimeWriter::default());
+    for (column, own_prefix) in rows.columns().iter().zip(prefixes) {
+        prefix.extend(own_prefix.as_bytes());
+        // A cell that is the same in every row becomes part of the next prefix.
+        match (Values::of(column, &write).ok_or(FileError::SchemaMismatch)?, column.nulls()) {
+            _ if column.null_count() == column.len() => {
+                write(&mut prefix, ExportCell::Integer(None), &mut times)
+            }
+            (Values::Text { written, .. }, None) if written.len() == 1 => {
+                prefix.extend(&written[0])
+            }
+            (values, nulls) => columns.push((std::mem::take(&mut prefix), values, nulls)),
+        }
+    }
+    let end = [&prefix, end.as_bytes()].concat();
+    let cells_bytes: usize = columns.iter().map(|it| it.0.len() + TYPICAL_CELL_BYTES).sum();
+    out.reserve(rows.num_rows() * (cells_bytes + end.len()));
     for row in 0..rows.num_rows() {
-        for ((values, nulls), prefix) in columns.iter().zip(&prefixes) {
-            out.extend(prefix.as_bytes());
+        for (prefix, values, nulls) in &columns {
+            out.extend(prefix);
             let cell = match values {
                 _ if nulls.is_some_and(|it| it.is_null(row)) => ExportCell::Integer(None),
                 Values::Text { keys, written } => {
@@ -109,7 +117,7 @@ fn write_rows(
             };
             write(out, cell, &mut times);
         }
-        out.push(end);
+        out.extend(&end);
     }
     Ok(())
 }

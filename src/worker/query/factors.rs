@@ -94,12 +94,15 @@ impl Factors {
 
     /// Returns the row as of `now`. Factors older than [`AS_OF_AGE_MAX`] are neither complete nor current.
     pub fn row_at(&self, now: WallTime) -> FactorRow {
-        self.clone().into_row_at(now)
+        Self::aged(self.row.clone(), self.proven_to, now)
     }
 
     fn into_row_at(self, now: WallTime) -> FactorRow {
-        let mut row = self.row;
-        (row.staleness, row.time) = (now.since(self.proven_to), Some(now));
+        Self::aged(self.row, self.proven_to, now)
+    }
+
+    fn aged(mut row: FactorRow, proven_to: WallTime, now: WallTime) -> FactorRow {
+        (row.staleness, row.time) = (now.since(proven_to), Some(now));
         if now.since(row.as_of) > AS_OF_AGE_MAX {
             let reason = format!("{}: as_of", UnprovenReason::Overdue.as_str());
             row.reason =
