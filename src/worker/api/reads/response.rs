@@ -18,8 +18,10 @@ use cryptorun_archive::responses::DataOrigin;
 use cryptorun_core::types::quality::Quality;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 
-/// Rows are encoded in slices of a few megabytes, because their text is several times as large as their columns.
-const SLICE_ROWS: usize = 8_192;
+/// Rows are encoded in slices of about this size. Smaller ones would slow down a client that reads Arrow.
+const SLICE_BYTES: usize = 4 << 20;
+/// About how many times as large as its columns a batch's text is.
+const TEXT_GROWTH: usize = 4;
 
 pub(in crate::api) fn export_options(
     format: ExportFormat,
@@ -52,11 +54,8 @@ impl WorkerApi {
         batches: Batches,
     ) -> ApiResult<Response> {
         let encoder = Encoder::new::<R>(options, &header_of(origin)).map_err(QueryError::from)?;
-        let slices = batches.map_ok(|rows| {
-            let starts = (0..rows.num_rows()).step_by(SLICE_ROWS);
-            stream::iter(starts.map(move |at| {
-                Ok::<_, QueryError>(rows.slice(at, SLICE_ROWS.min(rows.num_rows() - at)))
-            }))
+        let slices = batches.map_ok(move |rows| {
+            stream::iter(slices(rows, options.format).map(Ok::<_, QueryError>))
         });
         let start = Some((slices.try_flatten(), encoder, self.budget.clone()));
         let bytes = stream::try_unfold(start, |state| async move {
@@ -75,6 +74,14 @@ impl WorkerApi {
         let body = Body::from_stream(stream::iter(first.map(Ok)).chain(rest));
         Ok(with_origin(with_encoding(options, body), origin))
     }
+}
+
+fn slices(rows: RecordBatch, format: ExportFormat) -> impl Iterator<Item = RecordBatch> {
+    let is_text = matches!(format, ExportFormat::Json | ExportFormat::Csv);
+    let bytes = rows.get_array_memory_size() * if is_text { TEXT_GROWTH } else { 1 };
+    let length = rows.num_rows().div_ceil(bytes / SLICE_BYTES + 1).max(1);
+    let starts = (0..rows.num_rows()).step_by(length);
+    starts.map(move |at| rows.slice(at, length.min(rows.num_rows() - at)))
 }
 
 /// Builds a response from a few rows that are in memory.
@@ -148,4 +155,20 @@ fn with_origin(response: Response, origin: &DataOrigin) -> Response {
         ("x-cryptorun-warnings", origin.warnings.join(" | ")),
     ];
     with_headers(response, headers)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cryptorun_archive::tables::trades::TableTrade;
+
+    #[test]
+    fn batch_of_trades_stays_whole_as_arrow_and_is_sliced_as_text() {
+        let rows = to_batch(&vec![TableTrade::example(); 32_768]).unwrap();
+        let lengths = |format| Vec::from_iter(slices(rows.clone(), format).map(|it| it.num_rows()));
+        assert_eq!(lengths(ExportFormat::Arrow), [32_768]);
+        let text = lengths(ExportFormat::Json);
+        assert!(text.len() > 1 && text.iter().sum::<usize>() == 32_768, "{text:?}");
+        assert_eq!(slices(rows.slice(0, 0), ExportFormat::Json).count(), 0);
+    }
 }
