@@ -3,15 +3,10 @@
 use super::QueryError;
 use super::cache::{self, ExternalCovers, FileCache};
 use super::import_doubts::VenueComparisons;
-use crate::ingest::range_set::{RangeSet, Unit};
 use crate::storage::fenced_log::proofs::Proofs;
 use crate::tiers::cold::closed::RecordsByToken;
 use crate::tiers::cold::scope::ColdScope;
-use crate::tiers::cold::versions::MinutesBySource;
-use crate::tiers::cold::versions::SourceChanges;
-use crate::tiers::cold::versions::{
-    BreakDecisions, IMPORTED_MINUTES, IdsBySource, VersionEntry, VersionStore,
-};
+use crate::tiers::cold::versions::{BreakDecisions, IdsBySource, MinutesBySource, SourceChanges};
 use crate::tiers::cold::{CANDLES, EXTERNAL, INTERVALS, OPEN_INTEREST, RATES, TRADES};
 use cryptorun_archive::delta::version::DataFile;
 use cryptorun_archive::file::FileError;
@@ -25,7 +20,6 @@ use cryptorun_archive::tables::liquidity::{self, Liquidity};
 use cryptorun_archive::{RecordBatch, export, series};
 use cryptorun_core::types::market_time::Micros;
 use cryptorun_core::types::time::WallTime;
-use cryptorun_core::types::token::Token;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
@@ -97,26 +91,15 @@ impl TableSnapshot {
                 }
                 versions.insert(table, (last.version.number, last.version.at));
             }
-            // The store's id sets include versions that are not replicated yet, so those versions' ids are subtracted.
-            // A read of an earlier time needs no exact ids and skips this.
-            let unreplicated = |store: &VersionStore, table| {
-                let next = versions.get(table).map_or(0, |(number, _)| number + 1);
-                store.versions(table, next, u64::MAX, if at.is_none() { usize::MAX } else { 0 })
-            };
-            let unreplicated_trades = unreplicated(store, TRADES)?;
-            let ids = without_those_of(store.trade_ids()?, &unreplicated_trades);
-            let mut warm_records =
-                without_those_of(store.sets(CANDLES)?, &unreplicated(store, CANDLES)?);
-            warm_records.retain(|name, _| name.parse::<Token>().is_ok());
-            let stale_minutes = Arc::new(store.stale_minutes_before(&unreplicated_trades)?);
+            // The store's sets include versions that are not replicated yet. A read of an earlier time needs no exact ids.
+            let next = |table| versions.get(table).map_or(0, |(number, _)| number + 1);
+            let sets = store.visible_sets(at.is_none().then(|| [TRADES, CANDLES].map(next)))?;
             let proofs = if at.is_none() {
                 Proofs::read_from_store(&*store, replicated_seq)?
             } else {
                 Proofs::default()
             };
-            let (imported_minutes, first_us) =
-                (Arc::new(store.sets(IMPORTED_MINUTES)?), store.first_time(CANDLES)?);
-            let spans = store.external_spans(versions.get(EXTERNAL).map_or(0, |it| it.0 + 1))?;
+            let spans = store.external_spans(next(EXTERNAL))?;
             Ok(Self {
                 is_hidden: replicated_seq == 0 && !store.tables()?.is_empty(),
                 comparisons: if at.is_none() {
@@ -129,12 +112,12 @@ impl TableSnapshot {
                 cold: Arc::clone(&cold),
                 cache,
                 versions,
-                ids: Arc::new(ids),
+                ids: sets.ids,
                 proofs: Arc::new(proofs),
-                warm_records: Arc::new(warm_records),
-                imported_minutes,
-                stale_minutes,
-                first_us,
+                warm_records: sets.warm_records,
+                imported_minutes: sets.imported_minutes,
+                stale_minutes: sets.stale_minutes,
+                first_us: store.first_time(CANDLES)?,
             })
         })
     }
@@ -294,15 +277,4 @@ impl TradeBatches {
             self.open_file = Some(self.history.scan(TRADES, &file)?);
         }
     }
-}
-
-/// Removes from each source's set what these versions added to it.
-fn without_those_of<T: Unit>(
-    mut sets: BTreeMap<String, RangeSet<T>>,
-    versions: &[VersionEntry],
-) -> BTreeMap<String, RangeSet<T>> {
-    for (source, added) in versions.iter().flat_map(VersionEntry::ids) {
-        sets.entry(source.clone()).and_modify(|it| *it = it.without(&added.cast()));
-    }
-    sets
 }

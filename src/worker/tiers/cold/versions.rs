@@ -6,6 +6,7 @@ mod import_ledger;
 mod imports;
 mod recovery;
 mod regions;
+mod visible;
 
 pub use files::{RetainedRange, TableFile};
 pub(super) use ids::ranges;
@@ -541,6 +542,21 @@ pub(crate) mod tests {
         assert_eq!(spans(&store), [IdRange { first: TradeId::ZERO, last: TradeId(599) }]);
         assert_eq!(store.last("trades").unwrap().unwrap().version.number, 59);
         assert_eq!(store.versions("trades", 10, 12, 9).unwrap().len(), 2, "10 and 11");
+    }
+
+    #[test]
+    fn readers_share_their_sets_until_the_tables_change() {
+        let (chain, source) = (chain(6), "kraken:BTC/USD");
+        let mut store = store_with(&chain[..5]);
+        let ids =
+            |store: &VersionStore, first_hidden| store.visible_sets(first_hidden).unwrap().ids;
+        assert!(std::sync::Arc::ptr_eq(&ids(&store, None), &ids(&store, None)));
+        assert_eq!(ids(&store, Some([3, 0]))[source].last(), Some(TradeId(29)));
+        assert_eq!(ids(&store, None)[source].last(), Some(TradeId(49)));
+        store.apply(&chain[5].0, chain[5].1.hash).unwrap();
+        assert_eq!(ids(&store, None)[source].last(), Some(TradeId(59)));
+        store.roll_back(2).unwrap();
+        assert_eq!(ids(&store, None)[source].last(), Some(TradeId(19)));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Queries for the ids that a table holds. Trade ids are cached in memory, because coverage checks read them often.
 
 use super::import_ledger::ImportLedger;
+use super::visible::VisibleSets;
 use super::{
     REMOVED_IDS_PREFIX, SharedVersionStore, VersionEntry, VersionStore, decode_ids, read_u64_column,
 };
@@ -28,6 +29,7 @@ struct Totals {
     /// The total number of trades that versions have added.
     trades_added: Option<u64>,
     imports: ImportLedger,
+    visible: Option<VisibleSets>,
 }
 
 impl TradeTotals {
@@ -39,11 +41,16 @@ impl TradeTotals {
     pub(super) fn replace_ledger(&self, ledger: ImportLedger) -> ImportLedger {
         std::mem::replace(&mut lock(&self.0).imports, ledger)
     }
+
+    pub(super) fn replace_visible_sets(&self, sets: Option<VisibleSets>) -> Option<VisibleSets> {
+        std::mem::replace(&mut lock(&self.0).visible, sets)
+    }
 }
 
 impl RowObserver<VersionEntry> for TradeTotals {
     fn on_applied(&self, rows: &[VersionEntry], _: Position, _: Token) {
-        let Totals { ids, trades_added, imports } = &mut *lock(&self.0);
+        let Totals { ids, trades_added, imports, visible } = &mut *lock(&self.0);
+        visible.take_if(|_| !rows.is_empty());
         imports.is_current &=
             rows.iter().all(|it| it.table != EXTERNAL && it.version.note.import().is_none());
         for entry in rows.iter().filter(|entry| entry.table == TRADES) {

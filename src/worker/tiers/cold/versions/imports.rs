@@ -108,7 +108,7 @@ impl VersionStore {
     }
 
     /// Returns the minutes whose candles needed a rebuild before the `latest` versions were written.
-    pub fn stale_minutes_before(
+    pub(super) fn stale_minutes_before(
         &self,
         latest: &[VersionEntry],
     ) -> Result<MinutesBySource, StoreError> {
