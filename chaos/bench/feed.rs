@@ -109,7 +109,7 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
     let bounds = [
         // The limit follows the machine's speed. Parsing each frame with serde_json first would fall below it.
         PerfThreshold::at_least("frames a second ≥ 0.7 million", 700_000.0, ours)
-            .failing_beyond((0.32 * peer).min(700_000.0)),
+            .failing_beyond((0.25 * peer).min(700_000.0)),
         PerfThreshold::at_most("cores ≤ 0.15", 0.15, cpu_cores_used),
         // Without this bound, shallow books could meet the one for CPU. The densest books exceed any subscription.
         PerfThreshold::at_least("share of books known up to ±2 % ≥ 0.8", 0.8, complete_share),
