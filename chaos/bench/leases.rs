@@ -104,12 +104,7 @@ impl Worker {
     /// Returns the JSON body of the worker's next renewal.
     fn next_renewal_body(&mut self) -> Result<Vec<u8>, BenchError> {
         self.seq += 1;
-        let report = ScopeReport { token: TOKEN, ..ScopeReport::default() };
-        let report = WorkerReport {
-            scopes: BTreeMap::from([(self.scope.clone(), report)]),
-            ..WorkerReport::default()
-        };
-        let request = RenewRequest { cluster: CLUSTER, seq: self.seq, report };
+        let request = RenewRequest { cluster: CLUSTER, seq: self.seq, report: report(&self.scope) };
         serde_json::to_vec(&request).context("a request")
     }
 }
@@ -138,7 +133,7 @@ impl LeaseFixture {
             let boot = 0x9E37_79B9_7F4A_7C15 ^ n as u64;
             let key = SessionKey { worker: format!("worker-{n}").into(), boot };
             let scope = scope_of(n);
-            this.machine.load(Record::Session(session(&key, n)));
+            this.machine.load(Record::Session(session(&key, &scope, n)));
             this.machine.load(Record::Scope(leased_scope(&scope, policy.clone(), &key, n)));
             this.sessions.push(Worker { key, scope, seq: 0, directives_index: None });
         }
@@ -214,7 +209,12 @@ impl LeaseFixture {
     }
 }
 
-fn session(key: &SessionKey, n: usize) -> Session {
+fn report(scope: &ScopeId) -> WorkerReport {
+    let report = ScopeReport { token: TOKEN, ..ScopeReport::default() };
+    WorkerReport { scopes: BTreeMap::from([(scope.clone(), report)]), ..WorkerReport::default() }
+}
+
+fn session(key: &SessionKey, scope: &ScopeId, n: usize) -> Session {
     Session {
         key: key.clone(),
         region: REGIONS[n % REGIONS.len()].into(),
@@ -224,7 +224,7 @@ fn session(key: &SessionKey, n: usize) -> Session {
         renewed_at: LogTime(1_000),
         rhythm: Default::default(),
         barred: false,
-        report: WorkerReport::default(),
+        report: report(scope),
         stalled: BTreeMap::new(),
     }
 }

@@ -30,8 +30,8 @@ pub(crate) struct Index {
     scopes_held_by: BTreeMap<SessionKey, BTreeSet<ScopeId>>,
     /// The worker sessions that are still allowed to renew, by region, the newest last.
     sink_sessions: SessionsByRegion,
-    /// The sessions of each application scope that are still allowed to renew, by region, the newest last.
-    application_sessions: BTreeMap<ScopeId, SessionsByRegion>,
+    /// The sessions that report each scope and are still allowed to renew, by region, the newest last.
+    scope_sessions: BTreeMap<ScopeId, SessionsByRegion>,
     open_promotions: BTreeSet<PromotionId>,
     /// Ended promotions, by end time.
     ended_promotions: BTreeSet<(LogTime, PromotionId)>,
@@ -95,23 +95,31 @@ impl Index {
     }
 
     pub fn add_session(&mut self, session: &Session) {
-        self.session_pool(&session.key)
-            .entry(session.region.clone())
-            .or_default()
-            .insert(session_sort_key(session));
-    }
-
-    /// Removes a session that was deleted or is no longer allowed to renew.
-    pub fn remove_session(&mut self, session: &Session) {
-        if let Some(sink_sessions) = self.session_pool(&session.key).get_mut(&session.region) {
-            sink_sessions.remove(&session_sort_key(session));
+        let add = |pool: &mut SessionsByRegion| {
+            pool.entry(session.region.clone()).or_default().insert(session_sort_key(session));
+        };
+        if session.key.application().is_none() {
+            add(&mut self.sink_sessions);
+        }
+        for id in session.report.scopes.keys().filter(|id| session.key.may_serve(id)) {
+            add(self.scope_sessions.entry(id.clone()).or_default());
         }
     }
 
-    fn session_pool(&mut self, key: &SessionKey) -> &mut SessionsByRegion {
-        match key.application() {
-            Some((scope, _)) => self.application_sessions.entry(scope).or_default(),
-            None => &mut self.sink_sessions,
+    /// Removes a session that was deleted, is no longer allowed to renew, or is about to report other scopes.
+    pub fn remove_session(&mut self, session: &Session) {
+        let remove = |pool: &mut SessionsByRegion| {
+            if let Some(sessions) = pool.get_mut(&session.region) {
+                sessions.remove(&session_sort_key(session));
+            }
+        };
+        remove(&mut self.sink_sessions);
+        for id in session.report.scopes.keys() {
+            let Some(pool) = self.scope_sessions.get_mut(id) else { continue };
+            remove(pool);
+            if pool.values().all(BTreeSet::is_empty) {
+                self.scope_sessions.remove(id);
+            }
         }
     }
 
@@ -246,11 +254,10 @@ impl Machine {
         region: &RegionName,
         scope: &Scope,
     ) -> impl Iterator<Item = &'m Session> {
-        let (pool, is_shared) = match scope.id.is_application() {
-            true => {
-                (self.index.application_sessions.get(&scope.id).and_then(|it| it.get(region)), true)
-            }
-            false => (self.index.sink_sessions.get(region), self.has_several_workers(region)),
+        let is_shared = scope.id.is_application() || self.has_several_workers(region);
+        let pool = match is_shared {
+            true => self.index.scope_sessions.get(&scope.id).and_then(|it| it.get(region)),
+            false => self.index.sink_sessions.get(region),
         };
         let live_in_region =
             |key| self.live_session(key).filter(|session| session.region == *region);

@@ -162,7 +162,14 @@ impl Machine {
             })
             .map(|(id, now)| (id.clone(), now.clone()))
             .collect();
+        let has_other_scopes = !session.report.scopes.keys().eq(renew.report.scopes.keys());
+        if has_other_scopes {
+            index.remove_session(session);
+        }
         let kept = std::mem::replace(&mut session.report, renew.report.clone()).scopes;
+        if has_other_scopes {
+            index.add_session(session);
+        }
         session.renew_seq = renew.seq;
         context.mark_record_changed(RecordKey::Session(renew.session.clone()));
         let region = session.region.clone();
@@ -170,9 +177,7 @@ impl Machine {
             self.audit_checks(context, (id, &region), kept.get(id), after);
             self.record_job_result(context, (id, &region), kept.get(id), after);
         }
-        let scope_set_changed = || !kept.keys().eq(renew.report.scopes.keys());
-        if is_shared && (had_successor || scope_set_changed() || self.has_successor(&renew.report))
-        {
+        if is_shared && (had_successor || has_other_scopes || self.has_successor(&renew.report)) {
             context.mark_directives_changed();
         }
         for id in may_have_loss {
